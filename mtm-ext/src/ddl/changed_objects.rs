@@ -26,13 +26,15 @@ use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 use pgrx::{PgSqlErrorCode, ereport};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What has become of an object.
 #[derive(Clone, Debug)]
 struct Event {
     object: (Oid, Oid),
     what: What,
+    /// By which statement: see [`statements`].
+    statement: usize,
     /// Nest level of the transaction to which that belongs.
     level: i32,
 }
@@ -53,13 +55,15 @@ struct Noted {
     /// Whether the peers execute any of its statements.
     travels: bool,
     events: Vec<Event>,
+    /// For each statement that is in the log, the nest level of the transaction to which it belongs.
+    statements: Vec<i32>,
     /// Indexes that are out of use here: there is nothing to compare them with.
     unused: Vec<Identity>,
 }
 
 impl Noted {
     const fn new(by: u32) -> Self {
-        Self { by, travels: false, events: Vec::new(), unused: Vec::new() }
+        Self { by, travels: false, events: Vec::new(), statements: Vec::new(), unused: Vec::new() }
     }
 }
 
@@ -78,15 +82,28 @@ fn noted<R>(work: impl FnOnce(&mut Noted) -> R) -> R {
     })
 }
 
-fn note(object: (Oid, Oid), what: What) {
+fn level() -> i32 {
     // SAFETY: reads the state of this process' transaction.
-    let level = unsafe { pg_sys::GetCurrentTransactionNestLevel() };
-    noted(|noted| noted.events.push(Event { object, what, level }));
+    unsafe { pg_sys::GetCurrentTransactionNestLevel() }
 }
 
-/// Takes notice of a change that is made in the server's place, which reports nothing of it.
+fn note(statement: usize, object: (Oid, Oid), what: What) {
+    noted(|noted| noted.events.push(Event { object, what, statement, level: level() }));
+}
+
+/// A statement is written into the log: on its origin, or on a peer that is about to execute it.
+pub(super) fn count_statement() {
+    noted(|noted| noted.statements.push(level()));
+}
+
+/// How many statements this transaction has in the log. All nodes know the last one by this number.
+pub(super) fn statements() -> usize {
+    noted(|noted| noted.statements.len())
+}
+
+/// On a peer: takes notice of a change that is made in the server's place, which reports nothing of it.
 pub(super) fn altered(class: Oid, object: Oid) {
-    note((class, object), What::Altered);
+    note(statements(), (class, object), What::Altered);
 }
 
 /// Forgets what was done in transactions of this nest level and below.
@@ -94,15 +111,18 @@ pub(super) fn forget(level: i32) {
     NOTED.with_borrow_mut(|noted| {
         // Levels never go down from one to the next.
         while noted.events.pop_if(|event| event.level >= level).is_some() {}
+        while noted.statements.pop_if(|of| *of >= level).is_some() {}
     });
 }
 
 /// What was done in subtransactions of this level belongs to their parent.
 pub(super) fn hand_up(level: i32) {
+    let lower = |levels: &mut dyn Iterator<Item = &mut i32>| {
+        levels.take_while(|of| **of >= level).for_each(|of| *of = level - 1);
+    };
     NOTED.with_borrow_mut(|noted| {
-        for event in noted.events.iter_mut().rev().take_while(|event| event.level >= level) {
-            event.level = level - 1;
-        }
+        lower(&mut noted.events.iter_mut().rev().map(|event| &mut event.level));
+        lower(&mut noted.statements.iter_mut().rev());
     });
 }
 
@@ -159,13 +179,11 @@ pub(super) fn notice(
         pg_sys::ObjectAccessType::OAT_DROP => What::Dropped(None),
         _ => return,
     };
-    if !crate::ddl::session::is_compared() {
-        return;
-    }
+    let Some(statement) = crate::ddl::session::compared() else { return };
     if class.to_u32() == describe::DEFAULTS {
         // A new one is reported by its table. One that goes with something else is not.
         if !matches!(what, What::Dropped(_)) {
-            note((pg_sys::RelationRelationId, object), What::Altered);
+            note(statement, (pg_sys::RelationRelationId, object), What::Altered);
         }
         return;
     }
@@ -178,7 +196,7 @@ pub(super) fn notice(
         What::Dropped(_) => What::Dropped(dropped(class, object)),
         what => what,
     };
-    note((class, object), what);
+    note(statement, (class, object), what);
 }
 
 /// What an object is called that is about to go.
@@ -204,7 +222,7 @@ pub(super) fn is_comparable(class: Oid) -> bool {
     CATALOGS.contains(&class.to_u32())
 }
 
-/// Whether what a statement does is to be compared: on the origin if the peers execute it as a schema
+/// The number of a statement, if what it does is to be compared: on the origin if the peers execute it as a schema
 /// change, and on a peer that does so. What is `part` of one is compared with the whole.
 ///
 /// # Safety
@@ -213,7 +231,7 @@ pub(super) unsafe fn compares(
     stmt: *const pg_sys::Node,
     captured: Option<&Captured>,
     part: bool,
-) -> bool {
+) -> Option<usize> {
     // SAFETY: the caller's promise. Scripts run whole on every node, and may do there what they like;
     // the other one is how our own work reaches the peers.
     let whole = unsafe {
@@ -228,14 +246,12 @@ pub(super) unsafe fn compares(
         Execution::Whole => false,
     };
     // SAFETY: the caller's promise.
-    let compares = travels && !whole && !unsafe { tablespace::only_moves(stmt) };
-    if compares {
-        // SAFETY: the caller's promise.
-        for object in unsafe { grant_targets::losing_rights(stmt) } {
-            note(object, What::Altered);
-        }
+    let statement = (travels && !whole && !unsafe { tablespace::only_moves(stmt) }).then(statements)?;
+    // SAFETY: the caller's promise.
+    for object in unsafe { grant_targets::losing_rights(stmt) } {
+        note(statement, object, What::Altered);
     }
-    compares
+    Some(statement)
 }
 
 /// On the origin, after a statement that began with this command: notes where a DROP OWNED has taken rights away. What is
@@ -243,12 +259,12 @@ pub(super) unsafe fn compares(
 ///
 /// # Safety
 /// `stmt` is a utility statement that has just run.
-pub(super) unsafe fn note_revoked(stmt: *const pg_sys::Node, command: pg_sys::CommandId) {
+pub(super) unsafe fn note_revoked(stmt: *const pg_sys::Node, statement: usize, command: pg_sys::CommandId) {
     // SAFETY: the caller's promise.
     if let Some(set) = unsafe { owned_objects::of(stmt) }.filter(|set| set.with_rights) {
         // SAFETY: between two commands of a transaction: what the statement has dropped is gone from now on.
         unsafe { pg_sys::CommandCounterIncrement() };
-        set.revoked_since(command).into_iter().for_each(|object| note(object, What::Altered));
+        set.revoked_since(command).into_iter().for_each(|object| note(statement, object, What::Altered));
     }
 }
 
@@ -257,27 +273,30 @@ pub(super) unsafe fn note_revoked(stmt: *const pg_sys::Node, command: pg_sys::Co
 ///
 /// # Safety
 /// `stmt` is a utility statement that has just run.
-pub(super) unsafe fn ended(stmt: *const pg_sys::Node, compared: bool, origin: bool) -> usize {
-    if compared {
+pub(super) unsafe fn ended(stmt: *const pg_sys::Node, compared: Option<usize>, origin: bool) -> usize {
+    if let Some(statement) = compared {
         // SAFETY: the caller's promise.
         for object in unsafe { grant_targets::objects(stmt) } {
             // Databases and tablespaces may be one node's alone.
             if is_comparable(object.0) {
-                note(object, What::Altered);
+                note(statement, object, What::Altered);
             }
         }
         // SAFETY: the caller's promise.
         if let Some(oid) = unsafe { grant_targets::made_local(stmt) } {
             let class = pg_sys::RelationRelationId;
             if let Some(identity) = describe::identity(Object { class, oid, column: 0 }) {
-                note((class, oid), What::Named(identity));
+                note(statement, (class, oid), What::Named(identity));
             }
         }
     }
-    noted(|noted| {
-        noted.travels |= compared && origin;
-        noted.events.len()
-    })
+    noted(|noted| noted.travels |= compared.is_some() && origin);
+    mark()
+}
+
+/// How much is noted now.
+pub(super) fn mark() -> usize {
+    noted(|noted| noted.events.len())
 }
 
 /// Forgets what was noted since.
@@ -303,14 +322,16 @@ fn take(theirs: &[Change]) -> Vec<Change> {
     });
     let mut objects = BTreeMap::new();
     let mut changes = Vec::new();
-    for Event { object, what, .. } in events {
+    for Event { object, what, statement, .. } in events {
         let key = (object.0.to_u32(), object.1.to_u32());
         match what {
             What::Created => {
-                objects.insert(key, Deed::Created);
+                let (deed, by) = objects.entry(key).or_insert((Deed::Created, BTreeSet::new()));
+                *deed = Deed::Created;
+                by.insert(statement);
             }
             What::Altered => {
-                objects.entry(key).or_insert(Deed::Altered);
+                objects.entry(key).or_insert((Deed::Altered, BTreeSet::new())).1.insert(statement);
             }
             What::Named(Identity { kind, name }) => {
                 changes.push(Change {
@@ -322,7 +343,7 @@ fn take(theirs: &[Change]) -> Vec<Change> {
                 });
             }
             What::Dropped(identity) => {
-                let is_new = objects.remove(&key) == Some(Deed::Created);
+                let is_new = matches!(objects.remove(&key), Some((Deed::Created, _)));
                 let gone = identity.filter(|_| !is_new);
                 changes.extend(gone.map(|Identity { kind, name }| Change {
                     kind,
@@ -339,7 +360,7 @@ fn take(theirs: &[Change]) -> Vec<Change> {
     let quotes: [(&[u8], &[u8]); 2] =
         [(b"quote_all_identifiers", b"off"), (b"standard_conforming_strings", b"on")];
     let describe_all = || {
-        for ((class, oid), deed) in objects {
+        for ((class, oid), (deed, by)) in objects {
             let (class, oid) = (class.into(), oid.into());
             if is_here_only(class, oid) {
                 leave_out(class, oid);
@@ -350,7 +371,7 @@ fn take(theirs: &[Change]) -> Vec<Change> {
             else {
                 continue;
             };
-            let (definition, rights) = (definition(class, oid, deed), describe::rights(class, oid));
+            let (definition, rights) = (definition(class, oid, deed, &by), describe::rights(class, oid));
             let mut change = Change { kind, identity: name, deed, definition, rights };
             default_rights::follow(theirs, &mut change, class, oid);
             changes.push(change);
@@ -363,12 +384,16 @@ fn take(theirs: &[Change]) -> Vec<Change> {
     changes
 }
 
-fn definition(class: Oid, oid: Oid, deed: Deed) -> Vec<u8> {
+/// With the statements that have touched it: one of them may have meant another table, which is changed here, too, and is
+/// defined alike. Its rows and comments would differ.
+fn definition(class: Oid, oid: Oid, deed: Deed, by: &BTreeSet<usize>) -> Vec<u8> {
     let mut parts = describe::definition(class, oid);
     parts.extend(expressions::of_changed(class, oid));
     if deed == Deed::Created {
         parts.extend(expressions::of_new(class, oid));
     }
+    let by: Vec<String> = by.iter().map(usize::to_string).collect();
+    parts.push(format!("statements number {}", by.join(", ")).into_bytes());
     parts.join(&b"; "[..])
 }
 

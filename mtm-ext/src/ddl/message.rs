@@ -9,6 +9,7 @@ use std::ffi::c_int;
 pub(crate) fn emit(message: &Message) {
     if matches!(message, Message::Statement(_)) {
         note_unchecked();
+        super::changed_objects::count_statement();
     }
     log(&message.encode());
 }

@@ -9,11 +9,12 @@ use std::cell::Cell;
 #[derive(Clone, Copy)]
 pub(super) struct Within {
     pub(super) everywhere: bool,
-    pub(super) compared: bool,
+    /// The number of the innermost one whose changes are compared.
+    pub(super) compared: Option<usize>,
 }
 
 thread_local! {
-    static WITHIN: Cell<Within> = const { Cell::new(Within { everywhere: false, compared: false }) };
+    static WITHIN: Cell<Within> = const { Cell::new(Within { everywhere: false, compared: None }) };
 }
 
 /// For [`super::statement_stack`], whenever a statement begins or ends.
@@ -26,8 +27,8 @@ pub(super) fn everywhere() -> bool {
     WITHIN.get().everywhere
 }
 
-/// Whether something is being executed whose changes are compared.
-pub(super) fn is_compared() -> bool {
+/// The number of the statement that is being executed, if its changes are compared.
+pub(super) fn compared() -> Option<usize> {
     WITHIN.get().compared
 }
 

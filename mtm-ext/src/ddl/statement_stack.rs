@@ -29,8 +29,8 @@ pub(super) struct Running {
     pub(super) known_value: bool,
     /// Where what it makes begins, for [`super::generated_names`].
     pub(super) made: usize,
-    /// Whether what it does to objects is compared between nodes, by [`super::changed_objects`].
-    pub(super) compared: bool,
+    /// Its number, if what it does to objects is compared between nodes by [`super::changed_objects`].
+    pub(super) compared: Option<usize>,
     /// The number of the transaction's command with which it began.
     pub(super) command: pg_sys::CommandId,
     /// Every node executes it by itself: what it does here is not sent.
@@ -58,7 +58,7 @@ fn change<R>(work: impl FnOnce(&mut Vec<Entry>) -> R) -> R {
         let result = work(all);
         session::set_within(session::Within {
             everywhere: all.iter().any(|entry| entry.running.everywhere),
-            compared: all.iter().any(|entry| entry.running.compared),
+            compared: all.iter().rev().find_map(|entry| entry.running.compared),
         });
         result
     })

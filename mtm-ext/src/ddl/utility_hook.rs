@@ -267,12 +267,15 @@ unsafe fn look(
     // SAFETY: the caller hands on the server's arguments.
     unsafe {
         let stmt = (*pstmt).utilityStmt;
+        // What is done here is our own, also within the statement that has fired an event trigger.
+        let changed = changed_objects::mark();
         if captures {
             // As the server will: a lock comes with the news of what others have changed.
             pg_sys::AcceptInvalidationMessages();
             exchange_positions(stmt);
         }
         open_sequence(stmt);
+        changed_objects::cut(changed);
         if captures {
             running.captured = capture::before(pstmt, query, imported);
         }
@@ -345,9 +348,9 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     }
     // SAFETY: the server's argument.
     let stmt = unsafe { (*begun.pstmt).utilityStmt };
-    if running.compared && begun.origin {
+    if let Some(statement) = running.compared.filter(|_| begun.origin) {
         // SAFETY: it has run.
-        unsafe { changed_objects::note_revoked(stmt, running.command) };
+        unsafe { changed_objects::note_revoked(stmt, statement, running.command) };
     }
     // SAFETY: it has run.
     let changed = unsafe { changed_objects::ended(stmt, running.compared, begun.origin) };

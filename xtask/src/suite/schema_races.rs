@@ -21,6 +21,7 @@ checks!("schema_races":
     functions_that_match_better,
     names_found_earlier_on_the_path,
     names_that_were_exchanged,
+    one_name_for_two_tables_that_both_change,
     names_that_are_gone,
     two_statements_at_the_same_moment,
     what_has_nothing_to_do_with_each_other,
@@ -367,6 +368,24 @@ fn names_that_were_exchanged(a: &Arena) -> Result<()> {
             ),
         ],
     )
+}
+
+/// The first statement means another table on the other nodes. Both tables are changed everywhere, and defined alike.
+fn one_name_for_two_tables_that_both_change(a: &Arena) -> Result<()> {
+    let both = "COMMENT ON TABLE sr.t IS 'new'; COMMENT ON TABLE sr_other.t IS 'old'";
+    for first in ["ALTER TABLE t ALTER a TYPE int USING a + 1", "COMMENT ON COLUMN t.a IS 'which'"] {
+        reset(a)?;
+        a.run(1, "CREATE SCHEMA sr_other; CREATE TABLE sr_other.t AS SELECT 1 AS a")?;
+        let open = a.on(2)?;
+        open.run(&format!("SET search_path = sr, sr_other; BEGIN; {first}"))?;
+        a.run(1, "CREATE TABLE sr.t AS SELECT 10 AS a")?;
+        open.run(both)?;
+        let refused = open.run("COMMIT").err();
+        a.same(STATE)?;
+        let refused = refused.with_context(|| format!("{first} was committed"))?;
+        ensure!(refused.state == "40001", "{first}: {refused}");
+    }
+    reset(a)
 }
 
 fn names_that_are_gone(a: &Arena) -> Result<()> {

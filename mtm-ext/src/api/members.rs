@@ -162,7 +162,8 @@ pub fn agree(wanted: impl Fn(&Configuration) -> Option<Configuration>) {
 /// # Errors
 /// When there is no connection.
 pub fn connect(conninfo: &str, extra: &[(&str, &str)]) -> Result<Conn, ConnError> {
-    let mut keywords = vec![("application_name", crate::cluster::ADMIN)];
+    let mut keywords =
+        vec![("application_name", crate::cluster::ADMIN), ("client_encoding", "UTF8")];
     keywords.extend_from_slice(extra);
     let mut conn = Conn::connect(conninfo, &keywords, guc::connect_timeout())?;
     if extra.is_empty() {

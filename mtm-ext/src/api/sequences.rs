@@ -150,8 +150,8 @@ pub fn level(conns: &mut [&mut Conn]) -> Result<(), (usize, ConnError)> {
 /// Everybody goes in the order of numbers, so that two of these do not wait for each other.
 fn connect_each(nodes: NodeSet) -> Result<Conns, Failure> {
     let connect = |node: NodeId| {
-        let name = [("application_name", crate::cluster::ADMIN)];
-        let conn = Conn::connect(&shmem::conninfo(node), &name, guc::connect_timeout());
+        let keywords = [("application_name", crate::cluster::ADMIN), ("client_encoding", "UTF8")];
+        let conn = Conn::connect(&shmem::conninfo(node), &keywords, guc::connect_timeout());
         conn.map(|conn| (node, conn)).map_err(|error| (node, error))
     };
     nodes.iter().map(connect).collect()

@@ -121,8 +121,11 @@ pub fn without_password(conninfo: &str) -> String {
 
 /// Settings of every session of a node on another server. The owner of a database, and a role for itself, can
 /// set defaults with ALTER DATABASE and ALTER ROLE, also for a superuser's sessions: there, names without a
-/// schema would lead to operators, types and functions of theirs.
+/// schema would lead to operators, types and functions of theirs. And the server would read other characters than were
+/// quoted: in some encodings a backslash is the end of one. With SQL_ASCII nothing is converted.
 const SETTINGS: &str = "-c search_path=pg_catalog,pg_temp -c role=none \
+    -c client_encoding=SQL_ASCII -c standard_conforming_strings=on -c backslash_quote=off \
+    -c array_nulls=on -c transform_null_equals=off -c quote_all_identifiers=off \
     -c default_transaction_read_only=off -c default_transaction_deferrable=off \
     -c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 \
     -c exit_on_error=off -c idle_session_timeout=0 -c wal_sender_timeout=0 -c tcp_user_timeout=0";

@@ -63,28 +63,78 @@ pub(super) unsafe fn explained(
     stmt: *mut pg_sys::Node,
     text: impl FnOnce() -> Vec<u8>,
 ) -> Option<(*mut pg_sys::Node, Vec<u8>)> {
-    // SAFETY: a utility statement.
-    if unsafe { tag(stmt) } != NodeTag::T_ExplainStmt {
-        return None;
-    }
-    // SAFETY: analysed, so what it explains is a Query.
-    let (query, options) = unsafe {
-        let explain = stmt.cast::<pg_sys::ExplainStmt>();
-        ((*explain).query.cast::<pg_sys::Query>(), (*explain).options)
-    };
+    // SAFETY: the caller's promise.
+    let inner = unsafe { run_by_explain(stmt) }?;
     // SAFETY: NULL or a node.
-    let inner = unsafe { (*query).utilityStmt };
-    // SAFETY: as above.
     if unsafe { tag(inner) } != NodeTag::T_CreateTableAsStmt {
         return None;
     }
-    // SAFETY: options are DefElem nodes with zero-terminated names.
-    let runs = unsafe { elements::<pg_sys::DefElem>(options) }.into_iter().any(|option| unsafe {
-        bytes((*option).defname) == b"analyze" && pg_sys::defGetBoolean(option)
-    });
     let text = text();
     let start = text.to_ascii_lowercase().windows(6).position(|six| six == b"create").unwrap_or(0);
-    runs.then(|| (inner, text[start..].to_vec()))
+    Some((inner, text[start..].to_vec()))
+}
+
+/// The utility statement that an EXPLAIN ANALYZE executes; null if it is a query.
+///
+/// # Safety
+/// As [`explained`].
+unsafe fn run_by_explain(stmt: *const pg_sys::Node) -> Option<*mut pg_sys::Node> {
+    // SAFETY: analysed, so what it explains is a Query. Options are DefElem nodes with zero-terminated names.
+    unsafe {
+        if tag(stmt) != NodeTag::T_ExplainStmt {
+            return None;
+        }
+        let explain = &*stmt.cast::<pg_sys::ExplainStmt>();
+        let options = elements::<pg_sys::DefElem>(explain.options);
+        let last = options.into_iter().rfind(|option| bytes((**option).defname) == b"analyze")?;
+        pg_sys::defGetBoolean(last).then(|| (*explain.query.cast::<pg_sys::Query>()).utilityStmt)
+    }
+}
+
+/// An ERROR for EXPLAIN ANALYZE EXECUTE of a statement that creates a permanent relation. The server shows that statement to
+/// no hook, and so it would act on this node only.
+///
+/// # Safety
+/// As [`explained`].
+pub(super) unsafe fn refuse_explained_execute(stmt: *const pg_sys::Node) {
+    // SAFETY: nodes are read as what their tags say. A prepared statement keeps the tree of its parser, if it is not empty.
+    let into = unsafe {
+        let Some(mut stmt) = run_by_explain(stmt) else { return };
+        let mut seen = Vec::new();
+        // Clients can prepare an EXECUTE, too.
+        while tag(stmt) == NodeTag::T_ExecuteStmt && !seen.contains(&stmt) {
+            seen.push(stmt);
+            let name = (*stmt.cast::<pg_sys::ExecuteStmt>()).name;
+            let Some(prepared) = pg_sys::FetchPreparedStatement(name, false).as_ref() else {
+                return;
+            };
+            let Some(raw) = (*prepared.plansource).raw_parse_tree.as_ref() else { return };
+            stmt = raw.stmt;
+        }
+        match tag(stmt) {
+            _ if seen.is_empty() => return,
+            NodeTag::T_CreateTableAsStmt => (*stmt.cast::<pg_sys::CreateTableAsStmt>()).into,
+            NodeTag::T_SelectStmt => {
+                let mut first = stmt.cast::<pg_sys::SelectStmt>();
+                while !(*first).larg.is_null() {
+                    first = (*first).larg;
+                }
+                (*first).intoClause
+            }
+            _ => return,
+        }
+    };
+    // SAFETY: null, or the parser's clause with its relation.
+    if !into.is_null()
+        && unsafe { (*(*into).rel).relpersistence } as u8 != pg_sys::RELPERSISTENCE_TEMP
+    {
+        crate::report::error(
+            PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+            "cannot replicate EXPLAIN ANALYZE of a prepared statement that creates a relation",
+            "",
+            "Use EXPLAIN ANALYZE CREATE TABLE ... AS EXECUTE.",
+        );
+    }
 }
 
 /// Whether a column of the result has a temporary type, or one that needs something temporary.

@@ -65,13 +65,16 @@ pub fn is_peer(application: &str) -> bool {
     login().superuser && PEERS.contains(&application)
 }
 
-/// Whether what this session writes is replicated.
-pub fn replicates() -> bool {
+/// Whether this process is in the replicated database of a node.
+pub fn is_in_cluster() -> bool {
     let header = shmem::header();
     header.configured.load(Ordering::Acquire) != 0
-        && xact::is_ordinary_process()
         && xact::my_database() == header.database.load(Ordering::Relaxed)
-        && !xact::is_application(ADMIN_NAME)
+}
+
+/// Whether what this session writes is replicated.
+pub fn replicates() -> bool {
+    is_in_cluster() && xact::is_ordinary_process() && !xact::is_application(ADMIN_NAME)
 }
 
 /// Whether all nodes know this protocol, so that what is new in it may be written.

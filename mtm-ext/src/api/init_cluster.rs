@@ -270,6 +270,11 @@ impl From<ConnError> for Refusal {
     }
 }
 
+/// The owner may have set it while nothing kept him from that: see `writes_past_cluster::check_default`.
+const DEFAULT_NAME: &str = "SELECT substr(setting, length('application_name=') + 1) \
+    FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) setting \
+    WHERE datname = current_database() AND setrole = 0 AND setting ~* '^application_name='";
+
 fn ask(id: usize, conninfo: &str) -> Result<Node, Refusal> {
     if conninfo.len() > crate::pg::shmem::MAX_CONNINFO {
         let most = crate::pg::shmem::MAX_CONNINFO;
@@ -285,6 +290,12 @@ fn ask(id: usize, conninfo: &str) -> Result<Node, Refusal> {
         let name = column(1).unwrap_or_default();
         let text = format!("user \"{name}\" must be a superuser there, as nodes connect with it");
         return Err(Refusal::Other(text));
+    }
+    let names = conn.query(DEFAULT_NAME, &[])?.into_iter().flatten().flatten();
+    if let Some(name) = names.into_iter().find(|name| crate::pg::session::is_of_nodes(name)) {
+        return Err(Refusal::Other(format!(
+            "sessions of its database are called {name} by default; run ALTER DATABASE ... RESET application_name"
+        )));
     }
     let rows = conn.query(&requirements::query(), &[])?;
     let facts = rows.first().and_then(|row| Facts::from_row(row));

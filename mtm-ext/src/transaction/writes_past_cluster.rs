@@ -15,11 +15,9 @@ thread_local! {
 
 /// Whether this session would write past the cluster if it wrote.
 pub fn is_past() -> bool {
-    let header = shmem::header();
     xact::is_application(session::ADMIN_NAME)
-        && header.configured.load(Ordering::Acquire) != 0
+        && session::is_in_cluster()
         && xact::is_ordinary_process()
-        && xact::my_database() == header.database.load(Ordering::Relaxed)
 }
 
 /// Whether the rows of this table would be replicated.
@@ -55,7 +53,7 @@ pub fn may_write() -> bool {
     without_right().is_none()
 }
 
-/// Before a statement: an ERROR if it would have other people's sessions write past the cluster.
+/// Before a statement: an ERROR if it would have other people's sessions write past the cluster, or pass for a node's.
 ///
 /// # Safety
 /// A utility statement, inside a transaction.
@@ -66,18 +64,25 @@ pub unsafe fn check_default(stmt: *const pg_sys::Node) {
             NodeTag::T_AlterDatabaseSetStmt => {
                 (*stmt.cast::<pg_sys::AlterDatabaseSetStmt>()).setstmt
             }
+            NodeTag::T_AlterRoleSetStmt
+                if (*stmt.cast::<pg_sys::AlterRoleSetStmt>()).role.is_null() =>
+            {
+                (*stmt.cast::<pg_sys::AlterRoleSetStmt>()).setstmt
+            }
             _ => return,
         };
-        let is_name = parse::bytes((*setting).name).eq_ignore_ascii_case(b"application_name");
-        if is_name
-            && !pg_sys::superuser()
-            && parse::bytes(pg_sys::ExtractSetVariableArgs(setting))
-                == session::ADMIN_NAME.to_bytes()
+        if !parse::bytes((*setting).name).eq_ignore_ascii_case(b"application_name")
+            || pg_sys::superuser()
         {
+            return;
+        }
+        let name = parse::bytes(pg_sys::ExtractSetVariableArgs(setting));
+        let name = String::from_utf8_lossy(&name);
+        if session::is_of_nodes(&name) {
             report::error(
                 PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
-                "permission denied to make mtm_admin the application_name of a database",
-                "What sessions of that name write stays on their node.",
+                format!("permission denied to make {name} the application_name of a database"),
+                "Sessions of that name are not treated as those of clients.",
                 "",
             );
         }

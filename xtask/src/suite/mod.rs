@@ -26,6 +26,7 @@ mod continuous;
 mod cut;
 mod ddl;
 mod decided;
+mod defaults_of_others;
 mod definitions;
 mod early;
 mod endless;
@@ -232,6 +233,7 @@ const GROUPS: &[&[Check]] = &[
     owners::CHECKS,
     names_of_nodes::CHECKS,
     schemas_of_others::CHECKS,
+    defaults_of_others::CHECKS,
     promises::CHECKS,
     settings::CHECKS,
     // The release that it begins with is compiled meanwhile.

@@ -1,0 +1,61 @@
+//! What the owner of a database has made its defaults, also before it became a cluster's, does not reach into the
+//! sessions of nodes and administrators.
+
+use super::arena::Arena;
+use super::checks;
+use super::no_more_rights::{role, session_of};
+use crate::cluster::Kind;
+use crate::server::DATABASE;
+use anyhow::{Result, ensure};
+
+checks!("defaults_of_others": before_the_cluster, names_of_sessions);
+
+/// In SJIS the name's second character ends with the byte of a backslash, and the bytes are valid UTF-8, too.
+const ODD_NAME: &str = "\"縺表'||public.caught(),current_user));--\"";
+
+fn before_the_cluster(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let cluster = a.cluster.beside("defaults", Kind::Multimaster, 1, &[])?;
+    let server = cluster.node(1)?;
+    let admin = server.connect_as(DATABASE, "mtm_admin")?;
+    admin.run("SELECT mtm.unconfigure_node()")?;
+    admin.run(&format!(
+        "CREATE FUNCTION caught() RETURNS text LANGUAGE plpgsql AS $$ BEGIN RAISE 'called as %', current_user; END $$;
+         CREATE TABLE {ODD_NAME} ();
+         ALTER DATABASE {DATABASE} SET client_encoding = 'SJIS';
+         ALTER DATABASE {DATABASE} SET backslash_quote = on;
+         ALTER DATABASE {DATABASE} SET application_name = 'mtm_admin'"
+    ))?;
+    let init = format!("SELECT mtm.init_cluster('{}', '{{}}')", server.conninfo());
+    let refused = admin.refused(&init)?;
+    ensure!(refused.detail.contains("RESET application_name"), "{refused}");
+    admin.run(&format!("ALTER DATABASE {DATABASE} RESET application_name"))?;
+    admin.run(&init)?;
+    drop(admin);
+    cluster.destroy()
+}
+
+/// Sessions of some names write on their node only, and those of others go on where clients are refused.
+fn names_of_sessions(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    role(a, "doo_owner")?;
+    a.run(1, &format!("ALTER DATABASE {DATABASE} OWNER TO doo_owner"))?;
+    let owner = session_of(a, 1, "doo_owner")?;
+    let mut taken = Vec::new();
+    for of in ["DATABASE", "ROLE ALL IN DATABASE"] {
+        for name in ["mtm_admin", "mtm_dmq"] {
+            let statement = format!("ALTER {of} {DATABASE} SET application_name = {name}");
+            if !owner.run(&statement).is_err_and(|error| error.state == "42501") {
+                taken.push(statement);
+            }
+        }
+    }
+    owner.run(&format!("ALTER DATABASE {DATABASE} RESET application_name"))?;
+    a.run(1, &format!("ALTER DATABASE {DATABASE} OWNER TO {DATABASE}"))?;
+    ensure!(taken.is_empty(), "not refused: {taken:?}");
+    Ok(())
+}

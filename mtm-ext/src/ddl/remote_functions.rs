@@ -80,6 +80,7 @@ unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
     };
     // SAFETY: as above.
     let (arguments, text) = unsafe {
+        refuse_chosen_domains(call);
         let arguments = arguments(call, desc);
         let values = arguments.iter().map(|argument| argument.literal()).collect();
         (arguments, call_text(call, values))
@@ -258,6 +259,28 @@ unsafe fn scanned(
             && (*column).varattno == 1
             && (*column).vartype == pg_sys::exprType(call);
         is_all.then_some(call)
+    }
+}
+
+/// Each node checks the domains of the arguments, and what their functions write stays there. A superuser has vouched for
+/// the types that the function names, not for those that its caller chooses.
+unsafe fn refuse_chosen_domains(call: *const pg_sys::FuncExpr) {
+    let (mut types, mut count) = (core::ptr::null_mut(), 0);
+    // SAFETY: the function exists, and the server returns an array of so many types. Arguments are expressions.
+    let has_own = unsafe {
+        pg_sys::get_func_signature((*call).funcid, &raw mut types, &raw mut count);
+        let named = core::slice::from_raw_parts(types, count.unsigned_abs() as usize);
+        let given =
+            elements::<pg_sys::Node>((*call).args).into_iter().map(|one| pg_sys::exprType(one));
+        given.filter(|of| !named.contains(of)).any(|of| crate::rows::has_users_domain(of))
+    };
+    if has_own {
+        report::error(
+            PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+            "cannot pass a domain of the caller's choice to a function of \"multimaster.remote_functions\"",
+            "Every node would run its checks by itself.",
+            "Cast the argument to its base type.",
+        );
     }
 }
 

@@ -21,6 +21,8 @@ checks!("changed_names":
     setval_that_is_revoked,
     privileges_stay_names,
     functions_named_like_a_remote_one,
+    domains_for_a_remote_function,
+    tables_made_by_explain,
     repairs_run_as_the_owner,
     definitions_are_repaired_as_the_owner,
     values_that_cannot_be_written,
@@ -230,6 +232,42 @@ fn functions_named_like_a_remote_one(a: &Arena) -> Result<()> {
     a.run(1, "ALTER ROLE cn_remote SET multimaster.remote_functions = 'admin.f'")?;
     session_of(a, 1, "cn_remote")?.run("SELECT \"admin.f\"()")?;
     a.expect("SELECT port FROM cn_remote.t", &a.cluster.node(1)?.port.to_string())
+}
+
+/// Its check could write something else on each node.
+fn domains_for_a_remote_function(a: &Arena) -> Result<()> {
+    owner(a, "cn_any")?.run(
+        "CREATE DOMAIN d AS text CHECK (VALUE <> ''); CREATE TYPE pair AS (a d); CREATE TYPE e AS ENUM ('x');
+         CREATE FUNCTION any_type(anyelement) RETURNS void LANGUAGE plpgsql AS $$ BEGIN END $$;
+         CREATE FUNCTION named(d) RETURNS void LANGUAGE plpgsql AS $$ BEGIN END $$",
+    )?;
+    a.run(
+        1,
+        "ALTER ROLE cn_any SET multimaster.remote_functions = 'cn_any.any_type, cn_any.named'",
+    )?;
+    let session = session_of(a, 1, "cn_any")?;
+    for value in ["'x'::d", "ARRAY['x'::d]", "'(x)'::pair"] {
+        let refused = session.refused(&format!("SELECT any_type({value})"))?;
+        ensure!(refused.state == "0A000", "{value}: {refused}");
+    }
+    session.run("SELECT any_type('x'::e)")?;
+    Ok(session.run("SELECT named('x')").map(drop)?)
+}
+
+/// The server executes what is explained without showing it to anybody.
+fn tables_made_by_explain(a: &Arena) -> Result<()> {
+    let session = owner(a, "cn_explain")?;
+    for query in
+        ["SELECT 1 AS id INTO t WHERE false", "SELECT 1 AS id INTO UNLOGGED t UNION SELECT 2"]
+    {
+        session.run(&format!("DEALLOCATE ALL; PREPARE p AS {query}; EXPLAIN EXECUTE p"))?;
+        let refused = session.refused("EXPLAIN (ANALYZE off, ANALYZE) EXECUTE p")?;
+        ensure!(refused.state == "0A000", "{query}: {refused}");
+    }
+    session.run("PREPARE q AS SELECT 1 AS id INTO TEMP own; EXPLAIN ANALYZE EXECUTE q")?;
+    session.run("EXPLAIN (ANALYZE, ANALYZE off) CREATE TABLE t AS SELECT 1")?;
+    session.run("PREPARE r AS SELECT 7 AS id; EXPLAIN ANALYZE CREATE TABLE t AS EXECUTE r")?;
+    a.expect("SELECT id FROM cn_explain.t", "7")
 }
 
 /// A trigger and a rule that fire always, and would write on one node.

@@ -135,3 +135,30 @@ CREATE FUNCTION mtm.try_advisory_lock(bigint, int) RETURNS boolean
     LANGUAGE c STRICT VOLATILE PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'try_advisory_lock_wrapper';
 CREATE FUNCTION mtm.try_advisory_lock(int, int, int) RETURNS boolean
     LANGUAGE c STRICT VOLATILE PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'try_advisory_lock_pair_wrapper';
+
+-- ALTER DEFAULT PRIVILEGES is meant for what applications use. Who has got rights by it on what this transaction has
+-- made could read the nodes' passwords, or write on one node only.
+DO $$
+DECLARE
+    path text := pg_catalog.current_setting('search_path');
+    statement text;
+BEGIN
+    PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
+    FOR statement IN
+        WITH made(kind, name, owner, is_table) AS (
+            SELECT 'f'::"char", 'ROUTINE ' || oid::regprocedure, proowner, false FROM pg_proc
+                WHERE pronamespace = 'mtm'::regnamespace AND age(xmin) <= 0
+            UNION ALL SELECT 'r', 'TABLE ' || oid::regclass, relowner, relkind = 'r' FROM pg_class
+                WHERE relnamespace = 'mtm'::regnamespace AND relkind IN ('r', 'v') AND age(xmin) <= 0)
+        SELECT DISTINCT format('REVOKE ALL ON %s FROM %s CASCADE', name,
+                CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END)
+            FROM made JOIN pg_default_acl ON defaclobjtype = kind AND defaclrole = owner
+                AND defaclnamespace IN (0, 'mtm'::regnamespace::oid)
+            CROSS JOIN aclexplode(defaclacl) AS a
+            -- What these two have on functions and views, the scripts have said themselves.
+            WHERE a.grantee <> owner AND (is_table OR a.grantee NOT IN (0, 'pg_monitor'::regrole::oid))
+    LOOP
+        EXECUTE statement;
+    END LOOP;
+    PERFORM pg_catalog.set_config('search_path', path, true);
+END $$;

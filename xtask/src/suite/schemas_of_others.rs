@@ -12,6 +12,7 @@ use std::process::Stdio;
 
 checks!("schemas_of_others":
     not_taken_over,
+    default_privileges_give_nothing,
     taken_back_by_an_update,
     restored_from_a_dump,
     tables_in_the_extensions_schema,
@@ -80,6 +81,32 @@ fn not_taken_over(a: &Arena) -> Result<()> {
         boss.run(&create)?;
         boss.run(&format!("DROP EXTENSION {extension}; {create}"))?;
     }
+    place.drop()
+}
+
+/// People give their applications rights on all that their administrator makes.
+fn default_privileges_give_nothing(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let place = Place::new(a, "others_default")?;
+    let boss = place.boss()?;
+    let rights = "SELECT string_agg(what, ' ' ORDER BY what) FROM (
+        SELECT oid::regprocedure::text FROM pg_proc WHERE pronamespace = 'mtm'::regnamespace
+            AND has_function_privilege('others_default', oid, 'EXECUTE')
+        UNION ALL SELECT oid::regclass::text FROM pg_class WHERE relnamespace = 'mtm'::regnamespace
+            AND has_table_privilege('others_default', oid, 'SELECT')) all_of(what)";
+    boss.run("CREATE EXTENSION multimaster")?;
+    let usual = boss.one(rights)?;
+    boss.run(
+        "DROP EXTENSION multimaster;
+         ALTER DEFAULT PRIVILEGES GRANT ALL ON FUNCTIONS TO others_default;
+         ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO others_default, PUBLIC",
+    )?;
+    boss.run("CREATE EXTENSION multimaster")?;
+    let now = boss.one(rights)?;
+    ensure!(now == usual, "he may use {now}");
+    drop(boss);
     place.drop()
 }
 

@@ -5,9 +5,9 @@ use super::replay_timeout::Timed;
 use super::retry_without_functions::Silence;
 use super::table_rewrite::{Emptying, refill};
 use super::{
-    changed_objects, concurrently, context, domain_checks, emit, generated_names, impersonation,
-    lock_holders, owned_objects, revoked_rights, skip_statement, tablespace, temporary_in_scripts,
-    touched_relations, trusted_constraints,
+    changed_objects, concurrently, context, domain_checks, dropped_roles, emit, generated_names,
+    impersonation, lock_holders, owned_objects, revoked_rights, skip_statement, tablespace,
+    temporary_in_scripts, touched_relations, trusted_constraints,
 };
 use crate::pg::bgworker;
 use crate::pg::parse::{c_text, parse_one, tag};
@@ -92,7 +92,8 @@ fn retryable(work: impl FnOnce()) {
             // Both have met in a unique index of a catalog, which is named in every language.
             let has_met = code == *b"23505" && report.message().contains("\"pg_");
             // Something that the statement names is gone, or there already, or needed by something new.
-            let is_named = matches!(&code[..2], b"42" | b"3F" | b"2B");
+            let is_named = matches!(&code[..2], b"42" | b"3F" | b"2B")
+                && report.detail() != Some(dropped_roles::NEEDED_ELSEWHERE);
             // Both have written one row of a catalog. The server does not translate this.
             let is_written =
                 code == *b"XX000" && report.message().starts_with("tuple concurrently");
@@ -178,6 +179,8 @@ fn execute(s: &Statement) {
     }
     // SAFETY: inside a transaction; popped below.
     unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) };
+    // SAFETY: a fresh tree of the parser.
+    unsafe { dropped_roles::refuse_needed((*raw).stmt) };
     if crate::guc::guesses() {
         // SAFETY: a fresh tree of the parser.
         unsafe { lock_holders::lock_written_by_name((*raw).stmt) };

@@ -41,6 +41,7 @@ mod default_rights;
 mod describe;
 mod domain_checks;
 mod drop_owned;
+mod dropped_roles;
 mod effects;
 mod enums;
 mod expressions;

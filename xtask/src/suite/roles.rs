@@ -15,6 +15,7 @@ checks!("roles":
     atomic_with_their_transaction,
     subscribers_of_another_database,
     conflicts_between_nodes,
+    needed_in_a_database_of_one_node,
     what_all_of_them_have,
 );
 
@@ -56,6 +57,17 @@ fn client_programs(a: &Arena) -> Result<()> {
     run("dropuser", 2, &["r_app"])?;
     run("dropuser", 3, &["r_group"])?;
     a.expect(ALL, "")
+}
+
+/// Who tried again after 40001 would do that for ever.
+fn needed_in_a_database_of_one_node(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE ROLE r_needed")?;
+    let there = elsewhere(a, 3)?;
+    there.run("CREATE SCHEMA r_needed AUTHORIZATION r_needed")?;
+    let error = a.on(1)?.refused("DROP ROLE r_needed")?;
+    ensure!(error.state == "2BP01", "{error}");
+    there.run("DROP SCHEMA r_needed")?;
+    a.run(1, "DROP ROLE r_needed").map(drop)
 }
 
 fn statements_in_another_database(a: &Arena) -> Result<()> {

@@ -1,5 +1,5 @@
-//! Local statements, about things that are on one node only: other databases, tablespaces, subscriptions and some
-//! large objects.
+//! Local statements, about things that are on one node only: other databases, tablespaces, subscriptions, TOAST
+//! tables and some large objects.
 
 use super::grant;
 use crate::pg::parse::{bytes, elements, strings, tag};
@@ -45,7 +45,10 @@ pub(super) unsafe fn reach(stmt: *mut pg_sys::Node) -> Reach {
             NodeTag::T_RenameStmt => {
                 let rename = stmt.cast::<pg_sys::RenameStmt>();
                 // A connected database cannot be renamed.
-                (*rename).renameType == ObjectType::OBJECT_DATABASE
+                (*rename).renameType == ObjectType::OBJECT_DATABASE || is_toast((*rename).relation)
+            }
+            NodeTag::T_AlterTableStmt => {
+                is_toast((*stmt.cast::<pg_sys::AlterTableStmt>()).relation)
             }
             NodeTag::T_CommentStmt => {
                 let s = stmt.cast::<pg_sys::CommentStmt>();
@@ -64,6 +67,12 @@ pub(super) unsafe fn reach(stmt: *mut pg_sys::Node) -> Reach {
         }
     };
     if here { Reach::Here } else { Reach::Everywhere }
+}
+
+/// Names of TOAST tables and their indexes have numbers in them, which mean another table on other nodes or none.
+unsafe fn is_toast(relation: *const pg_sys::RangeVar) -> bool {
+    // SAFETY: null, or the parser's name.
+    !relation.is_null() && unsafe { bytes((*relation).schemaname) } == b"pg_toast"
 }
 
 /// GRANT and REVOKE, which may name several databases or large objects.

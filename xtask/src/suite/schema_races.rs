@@ -23,6 +23,7 @@ checks!("schema_races":
     names_that_were_exchanged,
     one_name_for_two_tables_that_both_change,
     names_that_are_gone,
+    names_of_toast_tables,
     two_statements_at_the_same_moment,
     what_has_nothing_to_do_with_each_other,
     sets_with_objects_of_one_node,
@@ -373,7 +374,8 @@ fn names_that_were_exchanged(a: &Arena) -> Result<()> {
 /// The first statement means another table on the other nodes. Both tables are changed everywhere, and defined alike.
 fn one_name_for_two_tables_that_both_change(a: &Arena) -> Result<()> {
     let both = "COMMENT ON TABLE sr.t IS 'new'; COMMENT ON TABLE sr_other.t IS 'old'";
-    for first in ["ALTER TABLE t ALTER a TYPE int USING a + 1", "COMMENT ON COLUMN t.a IS 'which'"] {
+    for first in ["ALTER TABLE t ALTER a TYPE int USING a + 1", "COMMENT ON COLUMN t.a IS 'which'"]
+    {
         reset(a)?;
         a.run(1, "CREATE SCHEMA sr_other; CREATE TABLE sr_other.t AS SELECT 1 AS a")?;
         let open = a.on(2)?;
@@ -385,6 +387,17 @@ fn one_name_for_two_tables_that_both_change(a: &Arena) -> Result<()> {
         let refused = refused.with_context(|| format!("{first} was committed"))?;
         ensure!(refused.state == "40001", "{first}: {refused}");
     }
+    reset(a)
+}
+
+/// They have an OID in them, which is another table's elsewhere.
+fn names_of_toast_tables(a: &Arena) -> Result<()> {
+    reset(a)?;
+    let session = a.on(2)?;
+    session.run("CREATE TABLE sr.t (a text); SET allow_system_table_mods = on")?;
+    let name = "SELECT reltoastrelid::regclass FROM pg_class WHERE oid = 'sr.t'::regclass";
+    session.run(&format!("ALTER TABLE {} RENAME TO sr_toast", session.one(name)?))?;
+    ensure!(session.one(name)? == "pg_toast.sr_toast", "it has its old name");
     reset(a)
 }
 

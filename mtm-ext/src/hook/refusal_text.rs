@@ -4,6 +4,7 @@
 //! applies rows as the table's owner, who may, and so the client's own node has to look.
 
 use crate::pg::sqlrun;
+use mtm_node::message::MAX_TEXT;
 use pgrx::Spi;
 
 /// Whether this role may read all rows of the tables that the transaction has written, and, if so asked, of those in
@@ -43,9 +44,12 @@ fn may_read(also_locked: bool) -> bool {
 /// `Key (a, b)=(1, x) already exists.` without `=(1, x)`, in any language: values may have parentheses, and so
 /// all goes up to the last one.
 fn without_values(text: &str) -> String {
+    // Of one that was cut the last parenthesis may be a value's. A character has up to four bytes.
+    let is_whole = text.len() + 4 <= MAX_TEXT;
     match (text.find("=("), text.rfind(')')) {
-        (Some(from), Some(to)) if from < to => format!("{}{}", &text[..from], &text[to + 1..]),
-        // It was cut within the values.
+        (Some(from), Some(to)) if from < to && is_whole => {
+            format!("{}{}", &text[..from], &text[to + 1..])
+        }
         (Some(from), _) => text[..from].to_owned(),
         (None, _) => text.to_owned(),
     }

@@ -91,7 +91,12 @@ impl Referee {
             return self.give_up();
         }
         if let Err(error) = self.advance(set) {
-            self.complain(&error.to_string());
+            // Everybody is shown the one. The other names host and role, and may quote the connection string.
+            let shown = match error {
+                ConnError::Connection(_) => "there is no connection; the server's log says why",
+                ConnError::Server { ref message, .. } => message,
+            };
+            self.complain(shown, &error.to_string());
             self.state = State::Down { until: proc::now().plus_us(RETRY_US) };
             self.give_up();
         }
@@ -225,14 +230,13 @@ impl Referee {
             }
         }
         if let Some(refusal) = refusal {
-            self.complain(&refusal.to_string());
+            self.complain(&refusal.to_string(), &refusal.to_string());
         }
     }
 
-    fn complain(&self, why: &str) {
-        let why = &report::one_line(why);
-        if health::note_referee(why) {
-            pgrx::log!("multimaster: the referee: {why}");
+    fn complain(&self, shown: &str, logged: &str) {
+        if health::note_referee(&report::one_line(shown)) {
+            pgrx::log!("multimaster: the referee: {}", report::one_line(logged));
         }
     }
 

@@ -10,7 +10,7 @@
 
 use crate::api::clients;
 use crate::pg::callbacks::About;
-use crate::pg::{proc, session, shmem, sqlrun, timeouts, xact};
+use crate::pg::{proc, session, shmem, sqlrun, xact};
 use crate::transaction::statement_hooks;
 use crate::{cluster, guc, machine, report};
 use core::cell::Cell;
@@ -80,10 +80,6 @@ fn is_exempt(application: &str) -> bool {
 /// A client has proved who it is: it is turned away at once if this node cannot serve it, so that
 /// a list of hosts leads it to the next one.
 pub fn login(application: &str, database: &dyn Fn() -> u32) {
-    if session::is_of_nodes(application) {
-        // A stream, or a comparison of all tables, may be one transaction for very long.
-        timeouts::unlimited_transactions();
-    }
     let copied = shmem::header().copied.load(Ordering::Acquire);
     if copied != 0 {
         return refuse_copy(copied, application, database);

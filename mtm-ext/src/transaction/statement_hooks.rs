@@ -4,7 +4,7 @@ use super::snapshot;
 use crate::pg::callbacks::{self, About};
 use crate::pg::compat::{self, Port};
 use crate::pg::session::{self, Login};
-use crate::pg::{next_hook, proc, rights, sys, xact};
+use crate::pg::{next_hook, proc, rights, sys, timeouts, xact};
 use core::cell::Cell;
 use core::ffi::{CStr, c_char, c_int};
 use pgrx::pg_sys::{self, NodeTag};
@@ -92,6 +92,10 @@ unsafe extern "C-unwind" fn check_login(port: *mut Port, status: c_int) {
         // is not for them.
         if session::is_of_nodes(&name) && login.superuser {
             QUIET.set(Some(compat::fire_event_triggers(false)));
+        }
+        if session::is_of_nodes(&name) {
+            // A stream, or a comparison of all tables, may be one transaction for very long.
+            timeouts::unlimited_transactions();
         }
         if !pg_sys::am_walsender {
             let database = Port::database_name(port);

@@ -296,10 +296,8 @@ impl Probe {
                                 pg_sys::Datum::from(false),
                             )
                         };
-                        match is_built_in(function) {
-                            true => cast(),
-                            false => function_rights::call(self.rel, cast),
-                        }
+                        // Also one of the server's own: a user may have chosen it for the cast.
+                        function_rights::call(self.rel, cast)
                     }
                 };
             }

@@ -5,10 +5,11 @@
 //! table whose rows would belong to another partition on each node is refused when it is created.
 
 use super::effects::Effects;
-use crate::pg::conn::{Conn, ConnError};
+use crate::pg::conn::ConnError;
 use crate::pg::parse::tag;
-use crate::pg::{compat, session, shmem, sqlrun};
-use crate::{guc, report};
+use crate::pg::{compat, shmem, sqlrun};
+use crate::report;
+use crate::transaction::peer_sessions;
 use mtm_core::NodeId;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 use pgrx::spi::{self, Spi};
@@ -136,9 +137,7 @@ GROUP BY e.enumtypid"
 );
 
 fn ask(node: NodeId, name: &str) -> Result<Option<String>, ConnError> {
-    let keywords = [("application_name", session::ADMIN)];
-    let timeout = guc::connect_timeout();
-    let mut conn = Conn::connect(&shmem::conninfo(node), &keywords, timeout)?;
+    let mut conn = peer_sessions::connect(node)?;
     let numbers = "SELECT pg_catalog.string_agg(pg_catalog.format('%s %s', oid, enumlabel), ',' \
                    ORDER BY enumsortorder) FROM pg_catalog.pg_enum \
                    WHERE enumtypid = pg_catalog.to_regtype($1)";

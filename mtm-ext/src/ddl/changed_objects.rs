@@ -246,7 +246,8 @@ pub(super) unsafe fn compares(
         Execution::Whole => false,
     };
     // SAFETY: the caller's promise.
-    let statement = (travels && !whole && !unsafe { tablespace::only_moves(stmt) }).then(statements)?;
+    let statement =
+        (travels && !whole && !unsafe { tablespace::only_moves(stmt) }).then(statements)?;
     // SAFETY: the caller's promise.
     for object in unsafe { grant_targets::losing_rights(stmt) } {
         note(statement, object, What::Altered);
@@ -259,12 +260,18 @@ pub(super) unsafe fn compares(
 ///
 /// # Safety
 /// `stmt` is a utility statement that has just run.
-pub(super) unsafe fn note_revoked(stmt: *const pg_sys::Node, statement: usize, command: pg_sys::CommandId) {
+pub(super) unsafe fn note_revoked(
+    stmt: *const pg_sys::Node,
+    statement: usize,
+    command: pg_sys::CommandId,
+) {
     // SAFETY: the caller's promise.
     if let Some(set) = unsafe { owned_objects::of(stmt) }.filter(|set| set.with_rights) {
         // SAFETY: between two commands of a transaction: what the statement has dropped is gone from now on.
         unsafe { pg_sys::CommandCounterIncrement() };
-        set.revoked_since(command).into_iter().for_each(|object| note(statement, object, What::Altered));
+        set.revoked_since(command)
+            .into_iter()
+            .for_each(|object| note(statement, object, What::Altered));
     }
 }
 
@@ -273,7 +280,11 @@ pub(super) unsafe fn note_revoked(stmt: *const pg_sys::Node, statement: usize, c
 ///
 /// # Safety
 /// `stmt` is a utility statement that has just run.
-pub(super) unsafe fn ended(stmt: *const pg_sys::Node, compared: Option<usize>, origin: bool) -> usize {
+pub(super) unsafe fn ended(
+    stmt: *const pg_sys::Node,
+    compared: Option<usize>,
+    origin: bool,
+) -> usize {
     if let Some(statement) = compared {
         // SAFETY: the caller's promise.
         for object in unsafe { grant_targets::objects(stmt) } {
@@ -371,7 +382,8 @@ fn take(theirs: &[Change]) -> Vec<Change> {
             else {
                 continue;
             };
-            let (definition, rights) = (definition(class, oid, deed, &by), describe::rights(class, oid));
+            let (definition, rights) =
+                (definition(class, oid, deed, &by), describe::rights(class, oid));
             let mut change = Change { kind, identity: name, deed, definition, rights };
             default_rights::follow(theirs, &mut change, class, oid);
             changes.push(change);

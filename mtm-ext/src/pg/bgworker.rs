@@ -221,8 +221,27 @@ pub fn connect_to_database(database: u32) {
     // The database's owner can give all its sessions a role, also these.
     set_config(c"role", c"none");
     set_config(c"exit_on_error", c"off");
+    for (name, value) in NOT_THE_OWNERS {
+        set_config(name, value);
+    }
+    // Values come in the database's encoding, and the server's functions that take them convert from this one.
+    // SAFETY: a constant name; this process has its database now.
+    set_config(c"client_encoding", unsafe {
+        core::ffi::CStr::from_ptr(pg_sys::GetDatabaseEncodingName())
+    });
     core::mem::forget(fix_settings(&FIXED));
 }
+
+/// Whatever the database's owner has made the default: a worker sees what others have committed, writes, waits as long
+/// as it must, and loads no library that is missing.
+const NOT_THE_OWNERS: [(&core::ffi::CStr, &core::ffi::CStr); 6] = [
+    (c"default_transaction_isolation", c"read committed"),
+    (c"default_transaction_read_only", c"off"),
+    (c"default_transaction_deferrable", c"off"),
+    (c"statement_timeout", c"0"),
+    (c"lock_timeout", c"0"),
+    (c"local_preload_libraries", c""),
+];
 
 /// Settings that would end this process where it expects an error, and in recovery the whole server. Functions
 /// of users run in it, and everybody may set these.

@@ -35,14 +35,9 @@ pub fn run(slot: u16) {
 fn prepare_session() {
     xact::set_applying();
     bgworker::set_config(c"session_replication_role", c"replica");
-    bgworker::set_config(c"statement_timeout", c"0");
-    bgworker::set_config(c"lock_timeout", c"0");
     // All nodes wait for who applies: a circle of waiting within this server ends soon.
     bgworker::set_config(c"deadlock_timeout", c"50ms");
     bgworker::set_config(c"synchronous_commit", c"local");
-    // Whatever users get by default: what is checked here must see what others have committed.
-    bgworker::set_config(c"default_transaction_isolation", c"read committed");
-    bgworker::set_config(c"default_transaction_read_only", c"off");
     // Values that came as text are read as they were written.
     bgworker::set_config(c"array_nulls", c"on");
     bgworker::set_config(c"lc_monetary", c"C");

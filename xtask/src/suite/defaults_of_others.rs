@@ -6,9 +6,11 @@ use super::checks;
 use super::no_more_rights::{role, session_of};
 use crate::cluster::Kind;
 use crate::server::DATABASE;
+use crate::wait::until;
 use anyhow::{Result, ensure};
+use std::time::Duration;
 
-checks!("defaults_of_others": before_the_cluster, names_of_sessions);
+checks!("defaults_of_others": before_the_cluster, in_the_workers, names_of_sessions);
 
 /// In SJIS the name's second character ends with the byte of a backslash, and the bytes are valid UTF-8, too.
 const ODD_NAME: &str = "\"縺表'||public.caught(),current_user));--\"";
@@ -34,6 +36,36 @@ fn before_the_cluster(a: &Arena) -> Result<()> {
     admin.run(&format!("ALTER DATABASE {DATABASE} RESET application_name"))?;
     admin.run(&init)?;
     drop(admin);
+    cluster.destroy()
+}
+
+/// Workers take the defaults when they begin, and these when their node does.
+fn in_the_workers(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let cluster = a.cluster.beside("workers", Kind::Multimaster, 2, &[])?;
+    let session = cluster.node(1)?.connect()?;
+    session.run("CREATE TABLE t (id int PRIMARY KEY, v jsonb, w text[])")?;
+    for default in [
+        "client_encoding = 'LATIN1'",
+        "default_transaction_isolation = 'serializable'",
+        "default_transaction_deferrable = on",
+        "default_transaction_read_only = on",
+        "lock_timeout = 1",
+    ] {
+        session.run(&format!("ALTER DATABASE {DATABASE} SET {default}"))?;
+    }
+    let two = cluster.node(2)?;
+    two.stop()?;
+    two.start()?;
+    let insert = "INSERT INTO t VALUES (1, '{\"a\": \"é\"}', '{é}') ON CONFLICT DO NOTHING";
+    until("both nodes take the row", Duration::from_secs(60), || Ok(session.run(insert).ok()))?;
+    let there = until("node 2 shows it", Duration::from_secs(60), || {
+        Ok(two.connect().and_then(|session| session.one("SELECT v::text || w::text FROM t")).ok())
+    })?;
+    ensure!(there == "{\"a\": \"é\"}{é}", "node 2 has {there}");
+    drop(session);
     cluster.destroy()
 }
 

@@ -92,7 +92,9 @@ pub(super) unsafe fn concerns_others(
     query: *const c_char,
     imported: bool,
 ) -> bool {
-    use pg_sys::TransactionStmtKind::{TRANS_STMT_COMMIT_PREPARED, TRANS_STMT_ROLLBACK_PREPARED};
+    use pg_sys::TransactionStmtKind::{
+        TRANS_STMT_COMMIT_PREPARED, TRANS_STMT_PREPARE, TRANS_STMT_ROLLBACK_PREPARED,
+    };
     // SAFETY: each arm reads the node as what its tag says, and its lists as the parser made them.
     unsafe {
         let stmt = (*pstmt).utilityStmt;
@@ -112,7 +114,7 @@ pub(super) unsafe fn concerns_others(
         match (scope(command_tag(stmt)), tag(stmt)) {
             (Scope::Local, NodeTag::T_TransactionStmt) => matches!(
                 (*stmt.cast::<pg_sys::TransactionStmt>()).kind,
-                TRANS_STMT_COMMIT_PREPARED | TRANS_STMT_ROLLBACK_PREPARED
+                TRANS_STMT_PREPARE | TRANS_STMT_COMMIT_PREPARED | TRANS_STMT_ROLLBACK_PREPARED
             ),
             (Scope::Local, NodeTag::T_CopyStmt) => {
                 let copy = stmt.cast::<pg_sys::CopyStmt>();

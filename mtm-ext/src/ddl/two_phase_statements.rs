@@ -43,17 +43,7 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, top_level: bool) ->
         }
         (stmt.kind, CStr::from_ptr(stmt.gid).to_owned())
     };
-    if text.to_bytes().starts_with(Gid::PREFIX.as_bytes()) {
-        ereport!(
-            ERROR,
-            PgSqlErrorCode::ERRCODE_RESERVED_NAME,
-            format!(
-                "transaction identifier \"{}\" is reserved for multimaster",
-                text.to_string_lossy()
-            ),
-            "Identifiers of prepared transactions must not begin with \"MTM-\"."
-        );
-    }
+    refuse_reserved(&text);
     let name = Name::new(text.to_bytes());
     let (decree, what) = match kind {
         TRANS_STMT_PREPARE if top_level && xact::in_sound_block() => {
@@ -76,6 +66,37 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, top_level: bool) ->
     }
     (callbacks().end_prepared)(first, &name, decree);
     Course::Done
+}
+
+/// Before any statement of any session, in every database: names of prepared transactions are the whole server's, and
+/// one of ours that somebody else has prepared would be committed in the place of the right one.
+///
+/// # Safety
+/// `stmt` is a utility statement.
+pub(super) unsafe fn check_name(stmt: *const pg_sys::Node) {
+    // SAFETY: read as what its tag says; a PREPARE TRANSACTION has a name.
+    unsafe {
+        if tag(stmt) == NodeTag::T_TransactionStmt {
+            let stmt = &*stmt.cast::<pg_sys::TransactionStmt>();
+            if stmt.kind == pg_sys::TransactionStmtKind::TRANS_STMT_PREPARE {
+                refuse_reserved(CStr::from_ptr(stmt.gid));
+            }
+        }
+    }
+}
+
+fn refuse_reserved(name: &CStr) {
+    if name.to_bytes().starts_with(Gid::PREFIX.as_bytes()) {
+        ereport!(
+            ERROR,
+            PgSqlErrorCode::ERRCODE_RESERVED_NAME,
+            format!(
+                "transaction identifier \"{}\" is reserved for multimaster",
+                name.to_string_lossy()
+            ),
+            "Identifiers of prepared transactions must not begin with \"MTM-\"."
+        );
+    }
 }
 
 /// Carries out a PREPARE TRANSACTION that the server has taken.

@@ -128,6 +128,7 @@ unsafe extern "C-unwind" fn before(
     unsafe {
         super::local_tables::recognize((*pstmt).utilityStmt);
         writes_past_cluster::check_default((*pstmt).utilityStmt);
+        two_phase_statements::check_name((*pstmt).utilityStmt);
         if of_nodes::is_in_cluster() {
             super::create_table_as::refuse_explained_execute((*pstmt).utilityStmt);
         }

@@ -86,6 +86,12 @@ fn others_may_read_only(a: &Arena) -> Result<()> {
     ] {
         is_refused(&session.refused(statement)?, statement)?;
     }
+    // Names of prepared transactions are the cluster's, and those of nodes nobody else's.
+    is_refused(&session.refused("BEGIN; PREPARE TRANSACTION 'user-past'")?, "PREPARE")?;
+    session.run("ROLLBACK")?;
+    let elsewhere = open(a, "past_user", "postgres", "psql")?;
+    let reserved = elsewhere.refused("BEGIN; PREPARE TRANSACTION 'MTM-9-1000-1'")?;
+    ensure!(reserved.state == "42939", "{reserved}");
     // A session of its own: the client closes it when COPY is refused.
     let copies = open(a, "past_user", DATABASE, "mtm_admin")?;
     match copies.copy_in("COPY past_own.rows FROM STDIN", "4\t4\n") {

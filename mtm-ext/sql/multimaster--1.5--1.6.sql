@@ -155,10 +155,21 @@ BEGIN
             FROM made JOIN pg_default_acl ON defaclobjtype = kind AND defaclrole = owner
                 AND defaclnamespace IN (0, 'mtm'::regnamespace::oid)
             CROSS JOIN aclexplode(defaclacl) AS a
-            -- What these two have on functions and views, the scripts have said themselves.
-            WHERE a.grantee <> owner AND (is_table OR a.grantee NOT IN (0, 'pg_monitor'::regrole::oid))
+            -- What everybody has on functions and views, the scripts have said themselves.
+            WHERE a.grantee <> owner AND (is_table OR a.grantee <> 0)
+                AND NOT (a.grantee = 'pg_monitor'::regrole AND name IN ('ROUTINE mtm.health()',
+                    'ROUTINE mtm.node_health()', 'ROUTINE mtm.metrics()', 'TABLE mtm.retained_wal'))
     LOOP
         EXECUTE statement;
     END LOOP;
+    SELECT string_agg(DISTINCT a.grantee::regrole::text, ', ') INTO statement
+        FROM pg_proc CROSS JOIN aclexplode(proacl) AS a
+        JOIN (pg_default_acl CROSS JOIN aclexplode(defaclacl) AS d) ON d.grantee = a.grantee AND defaclobjtype = 'f'
+        WHERE pg_proc.oid = 'mtm.write_locally()'::regprocedure AND defaclrole = proowner AND a.grantee <> proowner
+            AND defaclnamespace IN (0, pronamespace);
+    IF statement IS NOT NULL THEN
+        RAISE WARNING 'default privileges may have given % rights on functions of an earlier version', statement
+            USING HINT = 'Unless that is meant, REVOKE ALL ON ALL ROUTINES IN SCHEMA mtm, and ON ALL TABLES there.';
+    END IF;
     PERFORM pg_catalog.set_config('search_path', path, true);
 END $$;

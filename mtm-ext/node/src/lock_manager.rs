@@ -5,9 +5,10 @@
 //! message or a node, costs somebody a 40001, never a row.
 //!
 //! There is no keeper of locks. Each node knows what its own transactions have, and answers as soon as
-//! none of them is in the way: the Ricart-Agrawala algorithm, in which whoever asked first goes first. With its answer a node that does not use a table gives away the right to ask it for any
-//! row of that table, until it asks itself (the Roucairol-Carvalho variant). So a table that one node writes costs
-//! that node no message.
+//! none of them is in the way: the Ricart-Agrawala algorithm, in which whoever asked first goes first. With its answer a node says
+//! for which locks in that table it need not be asked, until it asks itself: those that go with all that it has used there
+//! lately (the Roucairol-Carvalho variant, with modes). So a table that one node writes costs that node no message, and one
+//! that foreign keys only refer to costs nobody any.
 //!
 //! Everything lies in shared memory of a fixed size: one [`Place`] for each process.
 
@@ -40,6 +41,9 @@ pub enum Strength {
 }
 
 impl Strength {
+    /// From the weakest to the strongest. What one excludes, the later ones exclude, too.
+    const ALL: [Self; 4] = [Self::KeyShare, Self::Share, Self::NoKeyUpdate, Self::Update];
+
     /// From its number.
     #[must_use]
     pub const fn from_number(number: u8) -> Option<Self> {
@@ -168,7 +172,7 @@ pub const MOST_ROWS: usize = 256;
 pub const MOST_WAITING: usize = 1024;
 /// For how many tables rights are kept.
 const TABLES: usize = 1024;
-/// A table that was not used for so long is given away with the answer for one row, in microseconds.
+/// A way to lock rows of a table that was not used for so long keeps nobody asking, in microseconds.
 const UNUSED_US: u64 = 1_000_000;
 /// Who waits asks again so often, in microseconds.
 pub const ASK_AGAIN_US: u64 = 250_000;
@@ -221,10 +225,23 @@ impl Place {
 #[derive(Clone, Copy, Debug)]
 struct Table {
     name: u64,
-    /// Nodes that need not be asked for its rows.
-    free: NodeSet,
-    /// When one of this node's transactions wanted a row of it.
-    used: Instant,
+    /// For each strength, the nodes that need not be asked to lock its rows so.
+    free: [NodeSet; 4],
+    /// For each, when one of this node's transactions wanted a row so.
+    used: [Instant; 4],
+}
+
+impl Table {
+    const fn new(name: u64) -> Self {
+        Self { name, free: [NodeSet::EMPTY; 4], used: [Instant(0); 4] }
+    }
+
+    /// This node may lock rows so from now on: it has to be asked for all that does not go with that.
+    fn taken_by(&mut self, node: NodeId, strength: Strength) {
+        for mine in Strength::ALL.into_iter().filter(|mine| mine.excludes(strength)) {
+            self.free[mine as usize].remove(node);
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -247,7 +264,7 @@ impl Shared {
     /// Nobody has asked for anything.
     pub const EMPTY: Self = Self {
         clock: 0,
-        tables: [Table { name: 0, free: NodeSet::EMPTY, used: Instant(0) }; TABLES],
+        tables: [Table::new(0); TABLES],
         waiting: [None; MOST_WAITING],
         n_waiting: 0,
     };
@@ -256,7 +273,7 @@ impl Shared {
     fn table(&mut self, name: u64) -> &mut Table {
         let table = &mut self.tables[name as usize % TABLES];
         if table.name != name {
-            *table = Table { name, free: NodeSet::EMPTY, used: Instant(0) };
+            *table = Table::new(name);
         }
         table
     }
@@ -310,13 +327,28 @@ impl LockManager<'_> {
         }
     }
 
-    /// Whether the process at `at` has, or wants, rows of this table. Nobody knows of all rows of one that
-    /// has too many.
-    fn uses(&self, at: usize, table: u64) -> bool {
+    /// The strongest way in which the process at `at` has, or wants, rows of this table. Nobody knows of all rows of
+    /// one that has too many.
+    fn uses(&self, at: usize, table: u64) -> Option<Strength> {
         let place = &self.places[at];
-        place.is_full()
-            || place.wanted.is_some_and(|wanted| wanted.request.row.table == table)
-            || self.locks_of(at).iter().any(|lock| lock.row.table == table)
+        if place.is_full() {
+            return Some(Strength::Update);
+        }
+        let wanted = place.wanted.map(|wanted| (wanted.request.row, wanted.request.strength));
+        let all = self.locks_of(at).iter().map(|lock| (lock.row, lock.strength)).chain(wanted);
+        all.filter(|(row, _)| row.table == table).map(|(_, strength)| strength).max()
+    }
+
+    /// The strongest way in which another node can lock rows of a table without meeting anybody here.
+    fn spare(&mut self, table: u64, now: Instant) -> Option<Strength> {
+        let used = self.shared.table(table).used;
+        let lately =
+            Strength::ALL.into_iter().rfind(|how| now.since(used[*how as usize]) <= UNUSED_US);
+        if lately == Some(Strength::Update) {
+            return None;
+        }
+        let mine = (0..self.places.len()).filter_map(|at| self.uses(at, table)).chain(lately).max();
+        Strength::ALL.into_iter().rfind(|theirs| mine.is_none_or(|mine| !mine.excludes(*theirs)))
     }
 
     /// Whether the process at `at` keeps this request waiting.
@@ -341,11 +373,11 @@ impl LockManager<'_> {
             return Wish::Has;
         }
         let table = self.shared.table(row.table);
-        table.used = now;
+        table.used[strength as usize] = now;
         if self.places[at].is_full() {
             return Wish::TooMany;
         }
-        let missing = others.difference(table.free).without(self.me);
+        let missing = others.difference(table.free[strength as usize]).without(self.me);
         if missing.is_empty() {
             self.take(at, row, strength);
             return Wish::Has;
@@ -413,7 +445,7 @@ impl LockManager<'_> {
                 // The table is given away with the answer to a new request only: there it is certain that
                 // the one who asks knows of everything that this node asked before.
                 let ticket = request.ticket;
-                answer(ticket.node, LockMessage::Granted { ticket, table: false });
+                answer(ticket.node, LockMessage::Granted { ticket, table: None });
             }
         }
     }
@@ -426,14 +458,15 @@ impl LockManager<'_> {
     pub fn asked(&mut self, request: Request, now: Instant, mut send: impl FnMut(LockMessage)) {
         let (ticket, row) = (request.ticket, request.row);
         self.shared.clock = self.shared.clock.max(ticket.clock);
-        let table = self.shared.table(row.table);
-        table.free.remove(ticket.node);
-        let unused = now.since(table.used) > UNUSED_US;
+        self.shared.table(row.table).taken_by(ticket.node, request.strength);
         if self.is_taken(&request) {
             self.remember(request, now);
             send(LockMessage::Busy(ticket));
         } else {
-            let table = unused && !(0..self.places.len()).any(|at| self.uses(at, row.table));
+            let table = self.spare(row.table, now);
+            if let Some(strength) = table {
+                self.shared.table(row.table).taken_by(ticket.node, strength);
+            }
             send(LockMessage::Granted { ticket, table });
         }
         for wanted in self.places.iter_mut().filter_map(|place| place.wanted.as_mut()) {
@@ -493,9 +526,11 @@ impl LockManager<'_> {
         };
         wanted.missing.remove(from);
         let name = wanted.request.row.table;
-        let (holds, done) = (table && !wanted.asked.contains(from), wanted.missing.is_empty());
-        if holds {
-            self.shared.table(name).free.insert(from);
+        let done = wanted.missing.is_empty();
+        if let Some(strongest) = table.filter(|_| !wanted.asked.contains(from)) {
+            for free in &mut self.shared.table(name).free[..=strongest as usize] {
+                free.insert(from);
+            }
         }
         done.then_some(at)
     }

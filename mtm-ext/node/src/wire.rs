@@ -244,7 +244,9 @@ mod tests {
         match (parts.which, xid.0 % 2) {
             (13, 0) => LockMessage::Ask(request),
             (13, _) => LockMessage::Busy(ticket),
-            (14, even) => LockMessage::Granted { ticket, table: even == 0 },
+            (14, _) => {
+                LockMessage::Granted { ticket, table: Strength::from_number(xid.0 as u8 % 5) }
+            }
             (_, 0) => LockMessage::Chase(search, request),
             _ if xid.0 % 3 == 0 => LockMessage::ChaseSteps(search),
             _ => LockMessage::ChaseApply(search, parts.gid),

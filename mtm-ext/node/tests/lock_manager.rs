@@ -52,6 +52,8 @@ struct World {
     /// When they arrive, from whom, to whom.
     messages: Vec<(u64, NodeId, NodeId, LockMessage)>,
     lossy: bool,
+    /// How many of a hundred locks are those of foreign keys, whatever else is drawn.
+    refers: u64,
     deadlocks: u32,
     sent: u32,
 }
@@ -82,6 +84,7 @@ impl World {
             alive: NodeSet::first(nodes as u8),
             messages: vec![],
             lossy,
+            refers: 0,
             deadlocks: 0,
             sent: 0,
         }
@@ -273,7 +276,12 @@ impl World {
     }
 
     fn draw(&mut self) -> (Row, Strength) {
-        let row = Row { table: self.rng.below(2), key: self.rng.below(16) };
+        // Stronger locks that are rare still have to meet others.
+        let keys = if self.refers > 0 { 2 } else { 16 };
+        let row = Row { table: self.rng.below(2), key: self.rng.below(keys) };
+        if self.rng.below(100) < self.refers {
+            return (row, Strength::KeyShare);
+        }
         let strengths = [Strength::KeyShare, Strength::Share, Strength::NoKeyUpdate];
         (row, *strengths.get(self.rng.below(6) as usize).unwrap_or(&Strength::Update))
     }
@@ -334,6 +342,42 @@ fn no_row_is_locked_on_two_nodes_and_nobody_waits_for_ever() {
     assert!(deadlocks > 10, "there were only {deadlocks} deadlocks to end");
 }
 
+/// Rights to tables come and go all the time then.
+#[test]
+fn nor_where_most_locks_are_those_of_foreign_keys() {
+    for seed in 0..200 {
+        let mut world = World::new(seed, 2 + seed as usize % 3, 30, seed % 2 == 1);
+        world.refers = [80, 95, 99][seed as usize / 6 % 3];
+        world.run();
+    }
+}
+
+#[test]
+fn foreign_keys_cost_no_messages_also_beside_one_node_that_updates() {
+    let mut world = World::new(1, 3, 1, false);
+    world.now = 10_000_000;
+    let alive = world.alive;
+    let mut asked = 0;
+    let wishes = [(0, Strength::NoKeyUpdate), (1, Strength::KeyShare), (2, Strength::KeyShare)];
+    for (key, (node, strength)) in (0..1_000).zip(wishes.into_iter().cycle()) {
+        let (row, now) = (Row { table: 7, key }, Instant(world.now));
+        if let Wish::Asks(request, others) = world.manager(node).want(0, row, strength, alive, now)
+        {
+            asked += 1;
+            for other in others {
+                let answer = world.answer(other.index(), request);
+                let _ = world.manager(node).answered(other, &answer);
+            }
+        }
+        assert_eq!(world.manager(node).look(0, alive), Standing::Has);
+        world.release(node, 0);
+    }
+    assert!(asked <= 6, "asked {asked} times");
+    let (row, now) = (Row { table: 7, key: 1 }, Instant(world.now));
+    let wish = world.manager(0).want(0, row, Strength::Update, alive, now);
+    assert!(matches!(wish, Wish::Asks(_, nodes) if nodes.len() == 2), "a DELETE: {wish:?}");
+}
+
 #[test]
 fn nobody_waits_for_a_node_that_is_gone() {
     for seed in 0..50 {
@@ -382,7 +426,7 @@ fn a_table_that_one_node_uses_costs_no_messages() {
     let wish = world.manager(1).want(0, row, Strength::Update, alive, now);
     assert!(matches!(wish, Wish::Asks(..)), "{wish:?}");
     let Wish::Asks(request, _) = wish else { return };
-    let granted = LockMessage::Granted { ticket: request.ticket, table: false };
+    let granted = LockMessage::Granted { ticket: request.ticket, table: None };
     assert_eq!(world.answer(0, request), granted, "this node uses the table");
     let wish = world.manager(0).want(0, row, Strength::Update, alive, now);
     assert!(matches!(wish, Wish::Asks(_, nodes) if nodes == NodeSet::only(id(1))), "{wish:?}");

@@ -13,8 +13,9 @@ pub enum LockMessage {
     Granted {
         /// Of the request.
         ticket: Ticket,
-        /// The receiver need not ask for other rows of the table, until it is asked for one.
-        table: bool,
+        /// The receiver need not ask to lock other rows of the table so, or more weakly, until it is asked for one
+        /// in a way that excludes that.
+        table: Option<Strength>,
     },
     /// One is, and there will be another answer when it has ended.
     Busy(Ticket),
@@ -38,23 +39,32 @@ impl Ticket {
     }
 }
 
+impl Strength {
+    fn encode(strength: Option<Self>, w: &mut Writer<'_>) {
+        w.u8(strength.map_or(0, |strength| strength as u8 + 1));
+    }
+
+    fn decode(r: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
+        let unknown = r.error(DecodeErrorKind::Unknown("strength of a lock"));
+        r.u8()?.checked_sub(1).map(|number| Self::from_number(number).ok_or(unknown)).transpose()
+    }
+}
+
 impl Request {
     fn encode(&self, w: &mut Writer<'_>) {
         self.ticket.encode(w);
         w.u64(self.row.table);
         w.u64(self.row.key);
         w.u8(self.strength as u8);
-        w.u8(self.has.map_or(0, |has| has as u8 + 1));
+        Strength::encode(self.has, w);
     }
 
     fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let ticket = Ticket::decode(r)?;
         let row = Row { table: r.u64()?, key: r.u64()? };
         let unknown = r.error(DecodeErrorKind::Unknown("strength of a lock"));
-        let strength = |number: u8| Strength::from_number(number).ok_or(unknown);
-        let how = strength(r.u8()?)?;
-        let has = r.u8()?.checked_sub(1).map(strength).transpose()?;
-        Ok(Self { ticket, row, strength: how, has })
+        let strength = Strength::from_number(r.u8()?).ok_or(unknown)?;
+        Ok(Self { ticket, row, strength, has: Strength::decode(r)? })
     }
 }
 
@@ -80,8 +90,9 @@ impl LockMessage {
                 request.encode(&mut w);
             }
             Self::Granted { ticket, table } => {
-                w.u8(if *table { b'G' } else { b'g' });
+                w.u8(b'g');
                 ticket.encode(&mut w);
+                Strength::encode(*table, &mut w);
             }
             Self::Busy(ticket) => {
                 w.u8(b'b');
@@ -113,8 +124,9 @@ impl LockMessage {
         let unknown = r.error(DecodeErrorKind::Unknown("message about locks"));
         let message = match r.u8()? {
             b'a' => Self::Ask(Request::decode(&mut r)?),
-            b'g' => Self::Granted { ticket: Ticket::decode(&mut r)?, table: false },
-            b'G' => Self::Granted { ticket: Ticket::decode(&mut r)?, table: true },
+            b'g' => {
+                Self::Granted { ticket: Ticket::decode(&mut r)?, table: Strength::decode(&mut r)? }
+            }
             b'b' => Self::Busy(Ticket::decode(&mut r)?),
             b'c' => Self::Chase(Search::decode(&mut r)?, Request::decode(&mut r)?),
             b'v' => Self::ChaseApply(Search::decode(&mut r)?, Gid::decode(&mut r)?),

@@ -90,7 +90,7 @@ unsafe extern "C-unwind" fn ask_first(desc: *mut pg_sys::QueryDesc) {
     unsafe {
         let plan = (*desc).plannedstmt;
         let takes = !(*plan).resultRelations.is_null() || !(*plan).rowMarks.is_null();
-        if takes && !checks_foreign_key(desc) {
+        if takes {
             row_wait::watch(desc);
         }
     }

@@ -37,8 +37,10 @@ type Hashed = (*mut pg_sys::FmgrInfo, Oid);
 struct Table {
     relid: Oid,
     name: u64,
-    /// Columns of its key. Empty if it has no key.
+    /// Columns of its key, or all that can be hashed if it has none. Empty if its rows have no names.
     key: Vec<(i16, Hashed)>,
+    /// Whether it has none: then each change gives a row another name.
+    is_keyless: bool,
     /// How an UPDATE locks its rows.
     changes: Option<Strength>,
     /// For rows that are read to see their key.
@@ -255,9 +257,7 @@ unsafe fn lock_changed(
                 false => Strength::Update,
             }
         };
-        if let Some((row, strength)) = row_at(plan, info.ri_RelationDesc, place, strength)
-            && (callbacks().lock_row)(row, strength, Policy::Wait) == Got::Enough
-        {
+        if lock_at(plan, info.ri_RelationDesc, place, strength, Policy::Wait) == Got::Enough {
             with_watched(plan, |watched| watched.enough = true);
         }
     }
@@ -287,13 +287,11 @@ unsafe fn lock_marked(
             if !for_update::is_shared((*mark).relation) {
                 continue;
             }
-            let row = row_at(plan, (*mark).relation, place, || strength);
-            let Some((row, _)) = row else { continue };
             let policy = match (*mark).waitPolicy {
                 LockWaitPolicy::LockWaitBlock => Policy::Wait,
                 _ => Policy::Ask,
             };
-            if (callbacks().lock_row)(row, strength, policy) == Got::Busy {
+            if lock_at(plan, (*mark).relation, place, || strength, policy) == Got::Busy {
                 if (*mark).waitPolicy == LockWaitPolicy::LockWaitSkip {
                     return false;
                 }
@@ -313,7 +311,61 @@ unsafe fn lock_marked(
     }
 }
 
-/// The row at this place, by the names that it has on all nodes; `None` if the table has no key.
+/// Locks the row at this place. Without a key it has another name after each change, and the one of its newest version
+/// counts: whoever comes later sees only that.
+///
+/// # Safety
+/// As [`row_at`].
+unsafe fn lock_at(
+    plan: *mut pg_sys::PlanState,
+    relation: pg_sys::Relation,
+    place: pg_sys::Datum,
+    strength: impl Fn() -> Strength,
+    policy: Policy,
+) -> Got {
+    // SAFETY: the caller's promise.
+    let name = || unsafe { row_at(plan, relation, place, &strength) };
+    let Some((mut row, strength)) = name() else { return Got::Row };
+    // SAFETY: as above.
+    let relid = unsafe { (*relation).rd_id };
+    let keyless = with_watched(plan, |watched| {
+        watched.tables.iter().any(|table| table.relid == relid && table.is_keyless)
+    });
+    if keyless != Some(true) {
+        return (callbacks().lock_row)(row, strength, policy);
+    }
+    let had = (callbacks().rows_locked)();
+    loop {
+        let got = (callbacks().lock_row)(row, strength, policy);
+        match name().filter(|_| got == Got::Asked) {
+            Some((newer, _)) if newer != row => row = newer,
+            _ => return got,
+        }
+        // Values come back, and who kept the old name could wait in a circle with somebody who wants it.
+        (callbacks().free_rows)(had);
+    }
+}
+
+/// The place of a row's newest version that is not rolled back. What another node has committed may be only prepared here.
+///
+/// # Safety
+/// As [`row_at`].
+unsafe fn newest(relation: pg_sys::Relation, place: pg_sys::Datum) -> pg_sys::ItemPointerData {
+    // SAFETY: the caller's promise. The place is copied; the scan ends here.
+    unsafe {
+        let mut place = *place.cast_mut_ptr::<pg_sys::ItemPointerData>();
+        let mut dirty = pg_sys::SnapshotData {
+            snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY,
+            ..Default::default()
+        };
+        let scan = pg_sys::table_beginscan_tid(relation, &raw mut dirty);
+        pg_sys::table_tuple_get_latest_tid(scan, &raw mut place);
+        pg_sys::table_endscan(scan);
+        place
+    }
+}
+
+/// The row at this place, by the names that it has on all nodes; `None` if it has none.
 ///
 /// # Safety
 /// The table is open, and the plan that runs has read the row.
@@ -350,7 +402,11 @@ unsafe fn hash_row(table: &Table, relation: pg_sys::Relation, place: pg_sys::Dat
         }
         let read = (*(*relation).rd_tableam).tuple_fetch_row_version?;
         let any = &raw mut pg_sys::SnapshotAnyData;
-        if !read(relation, place.cast_mut_ptr(), any, table.slot) {
+        let mut place = match table.is_keyless {
+            true => newest(relation, place),
+            false => *place.cast_mut_ptr(),
+        };
+        if !read(relation, &raw mut place, any, table.slot) {
             return None;
         }
         pg_sys::slot_getallattrs(table.slot);
@@ -389,7 +445,9 @@ unsafe fn describe(state: *mut pg_sys::EState, relation: pg_sys::Relation) -> Ta
         let slot = pg_sys::table_slot_create(relation, &raw mut (*state).es_tupleTable);
         pg_sys::MemoryContextSwitchTo(before);
         let (relid, name) = ((*relation).rd_id, name_of(relation));
-        Table { relid, name, key: key_of(relation).unwrap_or_default(), changes: None, slot }
+        let is_keyless = key_index(relation) == pg_sys::InvalidOid;
+        let key = if is_keyless { all_of(relation) } else { key_of(relation).unwrap_or_default() };
+        Table { relid, name, key, is_keyless, changes: None, slot }
     }
 }
 
@@ -433,7 +491,7 @@ unsafe fn key_index(relation: pg_sys::Relation) -> Oid {
     }
 }
 
-/// How values of this type are hashed; `None` if equal ones have no equal hashes on all nodes.
+/// How values of this type are hashed; `None` if they cannot be.
 ///
 /// # Safety
 /// The type exists.
@@ -443,25 +501,37 @@ unsafe fn hashed(of: Oid, collation: Oid) -> Option<Hashed> {
     unsafe {
         let known = pg_sys::lookup_type_cache(of, flags).as_mut()?;
         let function = &raw mut known.hash_extended_proc_finfo;
-        // An enum's hash is that of its values' OIDs, which each node has of its own.
-        (!pg_sys::type_is_enum(of) && (*function).fn_oid != pg_sys::InvalidOid)
-            .then_some((function, collation))
+        // An enum's hash is that of its values' OIDs, which are the same on all nodes (specs/adr/0301).
+        ((*function).fn_oid != pg_sys::InvalidOid).then_some((function, collation))
     }
 }
 
-/// The columns by which a table's rows are known; `None` if equal values have no equal hashes on all nodes.
+/// The columns of a table that can be hashed.
 ///
 /// # Safety
 /// The table is open.
+unsafe fn all_of(relation: pg_sys::Relation) -> Vec<(i16, Hashed)> {
+    // SAFETY: the caller's promise; the types of its columns exist.
+    unsafe {
+        let columns =
+            compat::attributes((*relation).rd_att).iter().filter(|column| !column.attisdropped);
+        columns
+            .filter_map(|column| {
+                Some((column.attnum, hashed(column.atttypid, column.attcollation)?))
+            })
+            .collect()
+    }
+}
+
+/// The columns of a table's key; `None` if one of them cannot be hashed.
+///
+/// # Safety
+/// The table is open, and has a key.
 unsafe fn key_of(relation: pg_sys::Relation) -> Option<Vec<(i16, Hashed)>> {
     let lock = pg_sys::AccessShareLock as c_int;
     // SAFETY: the caller's promise; an index has as many collations as columns.
     unsafe {
-        let index = key_index(relation);
-        if index == pg_sys::InvalidOid {
-            return None;
-        }
-        let index = pg_sys::index_open(index, lock);
+        let index = pg_sys::index_open(key_index(relation), lock);
         let form = &*(*index).rd_index;
         let columns = form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs()));
         let collation = |at: usize| *(*index).rd_indcollation.add(at);

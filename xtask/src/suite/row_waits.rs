@@ -31,6 +31,9 @@ checks!("row_waits":
     new_rows_of_partitions_and_triggers,
     lock_table_keeps_all_others_out,
     merge_locks_what_it_changes,
+    foreign_keys_wait_on_both_sides,
+    rows_without_a_key,
+    keys_of_enums,
 );
 
 fn table(a: &Arena, name: &str) -> Result<()> {
@@ -527,4 +530,57 @@ fn merge_locks_what_it_changes(a: &Arena) -> Result<()> {
     one.run(&format!("{merge} UPDATE SET v = v + 1"))?;
     while_waits(a, 2, &two, update, || Ok(one.run("COMMIT").map(drop)?))??;
     a.expect("SELECT v FROM rw_merge WHERE id = 1", "3")
+}
+
+fn foreign_keys_wait_on_both_sides(a: &Arena) -> Result<()> {
+    table(a, "rw_parent")?;
+    a.run(1, "CREATE TABLE rw_child(id serial PRIMARY KEY, parent int REFERENCES rw_parent)")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    let commit = || Ok(one.run("COMMIT").map(drop)?);
+    for (first, second) in [
+        ("INSERT INTO rw_child(parent) VALUES (1)", "DELETE FROM rw_parent WHERE id = 1"),
+        ("INSERT INTO rw_child(parent) VALUES (2)", "UPDATE rw_parent SET id = 22 WHERE id = 2"),
+        ("DELETE FROM rw_parent WHERE id = 3", "INSERT INTO rw_child(parent) VALUES (3)"),
+        ("UPDATE rw_parent SET id = 44 WHERE id = 4", "INSERT INTO rw_child(parent) VALUES (4)"),
+    ] {
+        one.run(&format!("BEGIN; {first}"))?;
+        two.run("BEGIN")?;
+        let state = while_waits(a, 2, &two, second, commit)?.err().map(|error| error.state);
+        ensure!(state.as_deref() == Some("23503"), "{second} after {first}: {state:?}");
+        two.run("ROLLBACK")?;
+    }
+    // What leaves the key alone goes on beside it.
+    one.run("BEGIN; INSERT INTO rw_child(parent) VALUES (5)")?;
+    two.run("UPDATE rw_parent SET v = 1 WHERE id = 5; INSERT INTO rw_child(parent) VALUES (5)")?;
+    commit()?;
+    a.expect("SELECT parent FROM rw_child ORDER BY 1", "1;2;5;5")
+}
+
+fn rows_without_a_key(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE rw_keyless(name text, v int); INSERT INTO rw_keyless VALUES ('a', 0), ('b', 0)")?;
+    let (one, two, three) = (a.on(1)?, a.on(2)?, a.on(3)?);
+    let update = "UPDATE rw_keyless SET v = v + 1 WHERE name = 'a' RETURNING v";
+    one.run(&format!("BEGIN; {update}"))?;
+    three.run("UPDATE rw_keyless SET v = 7 WHERE name = 'b'")?;
+    two.run("BEGIN")?;
+    let got = while_waits(a, 2, &two, update, || Ok(one.run("COMMIT").map(drop)?))??;
+    ensure!(flat(&got) == "2", "the second got {}", flat(&got));
+    // The third one has never seen the row for which the second one asked at first.
+    let got = while_waits(a, 3, &three, update, || Ok(two.run("COMMIT").map(drop)?))??;
+    ensure!(flat(&got) == "3", "the third got {}", flat(&got));
+    a.expect("SELECT v FROM rw_keyless ORDER BY name", "3;7")
+}
+
+fn keys_of_enums(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TYPE rw_kind AS ENUM ('a'); CREATE TABLE rw_kinds(kind rw_kind PRIMARY KEY, v int);
+         INSERT INTO rw_kinds VALUES ('a', 0)",
+    )?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    let update = "UPDATE rw_kinds SET v = v + 1 RETURNING v";
+    one.run(&format!("BEGIN; {update}"))?;
+    let got = while_waits(a, 2, &two, update, || Ok(one.run("COMMIT").map(drop)?))??;
+    ensure!(flat(&got) == "2", "{}", flat(&got));
+    Ok(())
 }

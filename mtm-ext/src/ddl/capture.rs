@@ -125,14 +125,25 @@ pub(super) unsafe fn concerns_others(
                 let truncate = stmt.cast::<pg_sys::TruncateStmt>();
                 elements::<pg_sys::RangeVar>((*truncate).relations).into_iter().any(|t| has_rows(t))
             }
-            (Scope::Everywhere, NodeTag::T_DropStmt) if drops_nothing(stmt.cast()) => false,
             (Scope::Everywhere, _) => {
-                !concerns_nobody(stmt)
-                    && !does_nothing(stmt)
-                    && local_statements::reach(stmt) != Reach::Here
-                    && temporary(stmt, &c_text(&text())) != Temporary::Everything
+                changes_schema(stmt) && temporary(stmt, &c_text(&text())) != Temporary::Everything
             }
         }
+    }
+}
+
+/// Whether a statement is one that all nodes execute, unless it is about temporary objects.
+///
+/// # Safety
+/// A utility statement that is about to run.
+pub(super) unsafe fn changes_schema(stmt: *mut pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise; it is read as what its tag says.
+    unsafe {
+        matches!(scope(command_tag(stmt)), Scope::Everywhere)
+            && !(tag(stmt) == NodeTag::T_DropStmt && drops_nothing(stmt.cast()))
+            && !concerns_nobody(stmt)
+            && !does_nothing(stmt)
+            && local_statements::reach(stmt) != Reach::Here
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> 
     }
 }
 
-/// A table which all nodes have and whose rows a query changes.
+/// A table whose rows a query changes and must not: above all one that all nodes have.
 unsafe fn written(desc: *const pg_sys::QueryDesc) -> Option<pg_sys::Oid> {
     // SAFETY: the caller's promise: its plan names its tables by their places among the plan's relations.
     unsafe {
@@ -53,11 +53,33 @@ unsafe fn written(desc: *const pg_sys::QueryDesc) -> Option<pg_sys::Oid> {
             return tables.find(|table| !(is_own && is_alone && Some(*table) == repair.table));
         }
         // No function of a user's writes catalogs, but ours do.
+        let is_view =
+            |one: &*mut pg_sys::RangeTblEntry| (**one).relkind as u8 == pg_sys::RELKIND_VIEW;
+        let has_view = relations.iter().any(is_view);
         tables.find(|table| {
             table.to_u32() >= pg_sys::FirstNormalObjectId
-                && writes_past_cluster::leads_to_replicated_rows(*table)
+                && (writes_past_cluster::leads_to_replicated_rows(*table)
+                    || escapes_triggers(*table, has_view))
         })
     }
+}
+
+/// Whether a write to a table would get past triggers, foreign keys or rules, its own or perhaps those of a view. None
+/// fire where a peer's work is done, and on his own node only a superuser can have that.
+fn escapes_triggers(table: pg_sys::Oid, has_view: bool) -> bool {
+    let has_some = |table: pg_sys::Oid| {
+        // SAFETY: the table is locked, by the statement or by `family`.
+        unsafe {
+            let relation = pg_sys::table_open(table, pg_sys::NoLock.cast_signed());
+            let has_some = !(*relation).trigdesc.is_null() || !(*relation).rd_rules.is_null();
+            pg_sys::table_close(relation, pg_sys::NoLock.cast_signed());
+            has_some
+        }
+    };
+    // SAFETY: a setting of this process.
+    let fires_none = unsafe { pg_sys::SessionReplicationRole }
+        == pg_sys::SESSION_REPLICATION_ROLE_REPLICA.cast_signed();
+    fires_none && (has_view || super::family(table).into_iter().any(has_some))
 }
 
 /// The same for a statement without a plan, if a function gives it and not the server itself.
@@ -92,12 +114,28 @@ pub(super) unsafe fn skips_statement(
     if writes && applying::execution() == Execution::Schema {
         refuse("what all nodes have");
     }
+    // SAFETY: the caller's promise.
+    if in_function
+        && !writes
+        && !applying::has_session()
+        && unsafe { capture::changes_schema((*pstmt).utilityStmt) }
+    {
+        // The server refuses temporary tables here, but no types. The next user's statements would find them first.
+        crate::report::error(
+            pgrx::PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            "cannot create temporary objects within security-restricted operation",
+            "",
+            "",
+        );
+    }
     writes
 }
 
 /// A table is about to be emptied by a statement that was not skipped.
 pub(super) fn check_truncate(table: pg_sys::Oid) {
-    if are_watched() && writes_past_cluster::has_replicated_rows(table) {
+    if are_watched()
+        && (writes_past_cluster::has_replicated_rows(table) || escapes_triggers(table, false))
+    {
         refuse(&format!("rows of table \"{}\"", sqlrun::relation_name(table)));
     }
 }

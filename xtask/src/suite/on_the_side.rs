@@ -24,6 +24,8 @@ checks!("on_the_side":
     clustered_by_a_default,
     defaults_that_are_set_again,
     nothing_common_becomes_temporary,
+    no_temporary_type_is_left_for_the_next,
+    no_write_gets_past_a_trigger,
     tables_of_others_stay_common,
     types_within_types,
 );
@@ -50,6 +52,43 @@ fn executes_on_three(a: &Arena, session: &Session, name: &str) -> Result<()> {
          CREATE INDEX calls_i ON calls (on_three(what))"
     ))?;
     Ok(())
+}
+
+/// The next statement in that process would find it before the server's `text`, and run its check as whoever gave it.
+fn no_temporary_type_is_left_for_the_next(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_type")?;
+    executes_on_three(a, &session, "ots_type")?;
+    session.run("CREATE TABLE t (id int PRIMARY KEY)")?;
+    let what = "'CREATE DOMAIN pg_temp.text AS pg_catalog.text'";
+    for statement in [
+        format!("ALTER TABLE t ADD b text DEFAULT on_three({what})"),
+        format!("INSERT INTO calls VALUES ({what})"),
+    ] {
+        let refused = session.refused(&statement)?;
+        ensure!(refused.to_string().contains("temporary objects"), "{statement}: {refused}");
+    }
+    a.expect("SELECT count(*) FROM pg_type WHERE typname = 'text'", "1")
+}
+
+/// Where a peer's work is done no trigger fires. That is not for a user's function to have, on somebody else's table.
+fn no_write_gets_past_a_trigger(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_past")?;
+    executes_on_three(a, &session, "ots_past")?;
+    a.run(
+        1,
+        "CREATE UNLOGGED TABLE ots_guarded (v int); CREATE UNLOGGED TABLE ots_behind (v int);
+         CREATE FUNCTION ots_no() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NULL; END $$;
+         CREATE TRIGGER no BEFORE INSERT ON ots_guarded FOR EACH ROW EXECUTE FUNCTION ots_no();
+         CREATE VIEW ots_view AS TABLE ots_behind; CREATE RULE no AS ON INSERT TO ots_view DO INSTEAD NOTHING;
+         GRANT INSERT ON ots_guarded, ots_view TO ots_past",
+    )?;
+    session.run("CREATE TABLE t (id int PRIMARY KEY)")?;
+    for table in ["ots_guarded", "ots_view"] {
+        let what = format!("'INSERT INTO public.{table} VALUES (1)'");
+        session.refused(&format!("ALTER TABLE t ADD b text DEFAULT on_three({what})"))?;
+        session.run(&format!("INSERT INTO calls VALUES ({what})"))?;
+    }
+    a.expect("SELECT count(*) FROM (TABLE ots_guarded UNION ALL TABLE ots_behind) both_of", "0")
 }
 
 /// Names in a value are looked for with the server's rights. No check of a domain runs meanwhile, also when constraints

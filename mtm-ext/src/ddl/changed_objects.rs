@@ -43,6 +43,8 @@ struct Event {
 enum What {
     Created,
     Altered,
+    /// Its rows were written anew.
+    Rewritten,
     /// With what it was called. `None` if others need not have had it.
     Dropped(Option<Identity>),
     /// It may be local from now on, and is compared by this name all the same.
@@ -104,6 +106,16 @@ pub(super) fn statements() -> usize {
 /// On a peer: takes notice of a change that is made in the server's place, which reports nothing of it.
 pub(super) fn altered(class: Oid, object: Oid) {
     note(statements(), (class, object), What::Altered);
+}
+
+/// Takes notice that the running statement rewrites a table. A peer that does so empties it for the origin's rows, and
+/// whether it has to depends on more than the table: on the volatility of a default, for example.
+pub(super) fn rewritten(table: Oid) {
+    // SAFETY: a cache look-up. Peers fill a materialized view in their own way.
+    let is_table = unsafe { pg_sys::get_rel_relkind(table) } as u8 == pg_sys::RELKIND_RELATION;
+    if let Some(statement) = crate::ddl::session::compared().filter(|_| is_table) {
+        note(statement, (pg_sys::RelationRelationId, table), What::Rewritten);
+    }
 }
 
 /// Forgets what was done in transactions of this nest level and below.
@@ -339,10 +351,11 @@ fn take(theirs: &[Change]) -> Vec<Change> {
             What::Created => {
                 let (deed, by) = objects.entry(key).or_insert((Deed::Created, BTreeSet::new()));
                 *deed = Deed::Created;
-                by.insert(statement);
+                by.insert((statement, false));
             }
-            What::Altered => {
-                objects.entry(key).or_insert((Deed::Altered, BTreeSet::new())).1.insert(statement);
+            What::Altered | What::Rewritten => {
+                let (_, by) = objects.entry(key).or_insert((Deed::Altered, BTreeSet::new()));
+                by.insert((statement, matches!(what, What::Rewritten)));
             }
             What::Named(Identity { kind, name }) => {
                 changes.push(Change {
@@ -396,15 +409,18 @@ fn take(theirs: &[Change]) -> Vec<Change> {
     changes
 }
 
-/// With the statements that have touched it: one of them may have meant another table, which is changed here, too, and is
+/// With the statements that have touched it, and whether they have rewritten it: one of them may have meant another table, which is changed here, too, and is
 /// defined alike. Its rows and comments would differ.
-fn definition(class: Oid, oid: Oid, deed: Deed, by: &BTreeSet<usize>) -> Vec<u8> {
+fn definition(class: Oid, oid: Oid, deed: Deed, by: &BTreeSet<(usize, bool)>) -> Vec<u8> {
     let mut parts = describe::definition(class, oid);
     parts.extend(expressions::of_changed(class, oid));
     if deed == Deed::Created {
         parts.extend(expressions::of_new(class, oid));
     }
-    let by: Vec<String> = by.iter().map(usize::to_string).collect();
+    let named = |(number, rewrites): &(usize, bool)| {
+        format!("{number}{}", if *rewrites { " rewrites it" } else { "" })
+    };
+    let by: Vec<String> = by.iter().map(named).collect();
     parts.push(format!("statements number {}", by.join(", ")).into_bytes());
     parts.join(&b"; "[..])
 }

@@ -48,11 +48,12 @@ pub(crate) fn was_emptied(table: pg_sys::Oid) -> bool {
 /// The old rows are not looked at. They have the columns of before, while the catalog has those
 /// of after.
 pub(crate) fn created(relation: pg_sys::Oid) {
-    if !EMPTYING.get() {
+    if !EMPTYING.get() && super::session::compared().is_none() {
         return;
     }
     let Some(home) = home(relation) else { return };
-    if super::is_local(home.of) {
+    super::changed_objects::rewritten(home.of);
+    if !EMPTYING.get() || super::is_local(home.of) {
         return;
     }
     // SAFETY: the statement has locked the table exclusively; NoLock takes no other.

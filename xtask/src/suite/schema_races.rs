@@ -22,6 +22,7 @@ checks!("schema_races":
     names_found_earlier_on_the_path,
     names_that_were_exchanged,
     one_name_for_two_tables_that_both_change,
+    rewrites_of_one_side_only,
     names_that_are_gone,
     names_of_toast_tables,
     two_statements_at_the_same_moment,
@@ -388,6 +389,26 @@ fn one_name_for_two_tables_that_both_change(a: &Arena) -> Result<()> {
         ensure!(refused.state == "40001", "{first}: {refused}");
     }
     reset(a)
+}
+
+/// Who rewrites a table for its origin empties it first, and takes the rows from there.
+fn rewrites_of_one_side_only(a: &Arena) -> Result<()> {
+    let add = "ALTER TABLE t ADD c int DEFAULT f()";
+    all(
+        a,
+        &[
+            race(
+                "CREATE TABLE t AS SELECT 1 AS a; CREATE FUNCTION f() RETURNS int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'",
+                add,
+                "ALTER FUNCTION f() VOLATILE",
+            ),
+            race(
+                "CREATE TABLE t AS SELECT 1 AS a; CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'",
+                add,
+                "ALTER FUNCTION f() STABLE",
+            ),
+        ],
+    )
 }
 
 /// They have an OID in them, which is another table's elsewhere.

@@ -3,6 +3,7 @@
 //! The query itself may depend on a prepared statement, on variables of a function or on chance,
 //! so what travels is a CREATE TABLE with the columns of its result.
 
+use super::effects::Effects;
 use super::temporary_dependencies;
 use crate::pg::compat;
 use crate::pg::parse::{bytes, elements, literal, qualified, quoted, strings, tag, written_name};
@@ -91,48 +92,28 @@ unsafe fn run_by_explain(stmt: *const pg_sys::Node) -> Option<*mut pg_sys::Node>
     }
 }
 
-/// An ERROR for EXPLAIN ANALYZE EXECUTE of a statement that creates a permanent relation. The server shows that statement to
-/// no hook, and so it would act on this node only.
+/// Whether this is an EXPLAIN ANALYZE that may create a relation.
 ///
 /// # Safety
 /// As [`explained`].
-pub(super) unsafe fn refuse_explained_execute(stmt: *const pg_sys::Node) {
-    // SAFETY: nodes are read as what their tags say. A prepared statement keeps the tree of its parser, if it is not empty.
-    let into = unsafe {
-        let Some(mut stmt) = run_by_explain(stmt) else { return };
-        let mut seen = Vec::new();
-        // Clients can prepare an EXECUTE, too.
-        while tag(stmt) == NodeTag::T_ExecuteStmt && !seen.contains(&stmt) {
-            seen.push(stmt);
-            let name = (*stmt.cast::<pg_sys::ExecuteStmt>()).name;
-            let Some(prepared) = pg_sys::FetchPreparedStatement(name, false).as_ref() else {
-                return;
-            };
-            let Some(raw) = (*prepared.plansource).raw_parse_tree.as_ref() else { return };
-            stmt = raw.stmt;
-        }
-        match tag(stmt) {
-            _ if seen.is_empty() => return,
-            NodeTag::T_CreateTableAsStmt => (*stmt.cast::<pg_sys::CreateTableAsStmt>()).into,
-            NodeTag::T_SelectStmt => {
-                let mut first = stmt.cast::<pg_sys::SelectStmt>();
-                while !(*first).larg.is_null() {
-                    first = (*first).larg;
-                }
-                (*first).intoClause
-            }
-            _ => return,
-        }
-    };
-    // SAFETY: null, or the parser's clause with its relation.
-    if !into.is_null()
-        && unsafe { (*(*into).rel).relpersistence } as u8 != pg_sys::RELPERSISTENCE_TEMP
-    {
+pub(super) unsafe fn may_create(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { run_by_explain(stmt) }.is_some_and(|inner| !inner.is_null())
+}
+
+/// After such a one that was not announced: an ERROR if it has made a permanent relation. The server shows the statement
+/// behind an EXECUTE to no hook, and obeys its INTO.
+pub(super) fn refuse_created(effects: &Effects) {
+    // SAFETY: between two commands of a transaction.
+    unsafe { pg_sys::CommandCounterIncrement() };
+    let is_temporary =
+        |relation| temporary_dependencies::is_temporary(pg_sys::RelationRelationId, relation);
+    if !effects.new_relations().all(is_temporary) {
         crate::report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
             "cannot replicate EXPLAIN ANALYZE of a prepared statement that creates a relation",
             "",
-            "Use EXPLAIN ANALYZE CREATE TABLE ... AS EXECUTE.",
+            "Explain the statement itself.",
         );
     }
 }

@@ -33,12 +33,20 @@ impl Effects {
 
     /// The table that a CREATE TABLE has made.
     pub(super) fn new_table(&self) -> Option<Oid> {
-        const TABLES: [u8; 2] = [pg_sys::RELKIND_RELATION, pg_sys::RELKIND_PARTITIONED_TABLE];
+        self.new_of(&[pg_sys::RELKIND_RELATION, pg_sys::RELKIND_PARTITIONED_TABLE]).next()
+    }
+
+    /// The tables and materialized views that it has made.
+    pub(super) fn new_relations(&self) -> impl Iterator<Item = Oid> {
+        self.new_of(&[pg_sys::RELKIND_RELATION, pg_sys::RELKIND_MATVIEW])
+    }
+
+    fn new_of(&self, kinds: &'static [u8]) -> impl Iterator<Item = Oid> {
         let made = self.created(pg_sys::RelationRelationId).filter(|one| one.column == 0);
         // SAFETY: a cache look-up; 0 for what is gone.
-        let is_table =
-            |one: &Oid| TABLES.contains(&(unsafe { pg_sys::get_rel_relkind(*one) } as u8));
-        made.map(|one| one.object).find(is_table)
+        let is_wanted =
+            move |one: &Oid| kinds.contains(&(unsafe { pg_sys::get_rel_relkind(*one) } as u8));
+        made.map(|one| one.object).filter(is_wanted)
     }
 
     /// The enum type that a CREATE TYPE has made.

@@ -4,9 +4,9 @@ use super::captured::Captured;
 use super::statement_stack::{self, Running};
 use super::two_phase_statements::{self, Course};
 use super::{
-    applying, capture, changed_objects, classify, concurrently, enums, generated_names,
-    import_foreign_schema, lock_holders, object_access, partition_bounds, redirected_calls,
-    session, sets, shared_objects, side_effects, touched_relations, unannounced,
+    applying, capture, changed_objects, classify, concurrently, create_table_as, enums,
+    generated_names, import_foreign_schema, lock_holders, object_access, partition_bounds,
+    redirected_calls, session, sets, shared_objects, side_effects, touched_relations, unannounced,
 };
 use crate::guc::guesses;
 use crate::pg::parse::{strings, tag};
@@ -129,9 +129,6 @@ unsafe extern "C-unwind" fn before(
         super::local_tables::recognize((*pstmt).utilityStmt);
         writes_past_cluster::check_default((*pstmt).utilityStmt);
         two_phase_statements::check_name((*pstmt).utilityStmt);
-        if of_nodes::is_in_cluster() {
-            super::create_table_as::refuse_explained_execute((*pstmt).utilityStmt);
-        }
     }
     let skips = super::watched::are_watched() && {
         // SAFETY: the server's arguments.
@@ -153,14 +150,22 @@ unsafe extern "C-unwind" fn before(
     let part = context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND;
     let derived = in_script || part && !imported;
     if !origin && !applying {
-        if writes_past_cluster::is_past() && !derived {
-            // SAFETY: the server's arguments.
-            let number = unsafe { check_rights(pstmt, query, imported) };
-            return Begun { number, ..nothing };
+        let is_past = writes_past_cluster::is_past();
+        // SAFETY: the server's arguments.
+        let mut number =
+            if is_past && !derived { unsafe { check_rights(pstmt, query, imported) } } else { 0 };
+        let may_write = || is_past && writes_past_cluster::may_write();
+        // SAFETY: the server's argument.
+        if number == 0
+            && unsafe { create_table_as::may_create((*pstmt).utilityStmt) }
+            && of_nodes::is_in_cluster()
+            && !may_write()
+        {
+            number = statement_stack::begin(Running::default());
         }
         // SAFETY: the server's arguments.
         let hashed = unsafe { shared_objects::before(pstmt, query) };
-        return Begun { pstmt: hashed.unwrap_or(pstmt), ..nothing };
+        return Begun { pstmt: hashed.unwrap_or(pstmt), number, ..nothing };
     }
     let top_level = context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_TOPLEVEL;
 
@@ -358,6 +363,14 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     }
     // SAFETY: it has run.
     let changed = unsafe { changed_objects::ended(stmt, running.compared, begun.origin) };
+    let is_everywhere = begun.origin && running.compared.is_some()
+        || applying::execution() == applying::Execution::Whole
+        || session::everywhere();
+    // SAFETY: a variable of the session; a utility statement.
+    if !is_everywhere && unsafe { !pg_sys::creating_extension && create_table_as::may_create(stmt) }
+    {
+        create_table_as::refuse_created(&running.effects);
+    }
     if let Some(captured) = &running.captured {
         unannounced::after(captured, &running.effects);
     }

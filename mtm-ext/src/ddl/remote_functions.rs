@@ -73,6 +73,12 @@ unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
     if unsafe { (*desc).already_executed } {
         refuse("A query that calls it cannot be fetched in parts.");
     }
+    // Of what is written during the call no row travels.
+    let stores = [pg_sys::CommandDest::DestIntoRel, pg_sys::CommandDest::DestTransientRel];
+    // SAFETY: as above; a query that runs has somebody who takes its rows.
+    if stores.contains(&unsafe { (*(*desc).dest).mydest }) && super::session::compared().is_some() {
+        refuse("Its result would be stored on this node only.");
+    }
     // SAFETY: as above.
     let call = unsafe { only_call((*(*desc).plannedstmt).planTree) };
     let Some((call, column)) = call else {
@@ -80,7 +86,7 @@ unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
     };
     // SAFETY: as above.
     let (arguments, text) = unsafe {
-        refuse_chosen_domains(call);
+        refuse_chosen_types(call);
         let arguments = arguments(call, desc);
         let values = arguments.iter().map(|argument| argument.literal()).collect();
         (arguments, call_text(call, values))
@@ -262,9 +268,9 @@ unsafe fn scanned(
     }
 }
 
-/// Each node checks the domains of the arguments, and what their functions write stays there. A superuser has vouched for
-/// the types that the function names, not for those that its caller chooses.
-unsafe fn refuse_chosen_domains(call: *const pg_sys::FuncExpr) {
+/// Types travel by name, and each node checks the domains that it finds there: what their functions write stays on it. A
+/// superuser has vouched for the types that the function names, not for those that its caller chooses.
+unsafe fn refuse_chosen_types(call: *const pg_sys::FuncExpr) {
     let (mut types, mut count) = (core::ptr::null_mut(), 0);
     // SAFETY: the function exists, and the server returns an array of so many types. Arguments are expressions.
     let has_own = unsafe {
@@ -272,14 +278,14 @@ unsafe fn refuse_chosen_domains(call: *const pg_sys::FuncExpr) {
         let named = core::slice::from_raw_parts(types, count.unsigned_abs() as usize);
         let given =
             elements::<pg_sys::Node>((*call).args).into_iter().map(|one| pg_sys::exprType(one));
-        given.filter(|of| !named.contains(of)).any(|of| crate::rows::has_users_domain(of))
+        given.filter(|of| !named.contains(of)).any(|of| of.to_u32() >= pg_sys::FirstNormalObjectId)
     };
     if has_own {
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
-            "cannot pass a domain of the caller's choice to a function of \"multimaster.remote_functions\"",
-            "Every node would run its checks by itself.",
-            "Cast the argument to its base type.",
+            "cannot pass a user-defined type to a polymorphic function of \"multimaster.remote_functions\"",
+            "Every node would run the checks of its domains by itself.",
+            "Cast the argument to a built-in type.",
         );
     }
 }

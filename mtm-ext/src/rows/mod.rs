@@ -42,7 +42,6 @@ pub(crate) use domains::{has_checked_domains, unchecked, without_checks};
 pub use encode::{Encoded, RowEncoder, Unshippable};
 pub use error::{Suspicious, digest_of_row, failed_row, failing_table, leave_row};
 pub use keyless_notice::init;
-pub(crate) use nested_types::has_users_domain;
 pub use object_names::names_objects;
 pub use replica_identity::{ensure_replica_identity, restore_identities, user_chooses};
 pub use send_plan::{OWN_TABLES, is_bookkeeping};

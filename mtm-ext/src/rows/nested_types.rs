@@ -43,17 +43,3 @@ pub(super) unsafe fn columns(of: Oid) -> Vec<Oid> {
         all
     }
 }
-
-/// Whether values of this type can have one of a domain that does not come with the server.
-///
-/// # Safety
-/// Inside a transaction; the type exists.
-pub(crate) unsafe fn has_users_domain(of: Oid) -> bool {
-    // SAFETY: the caller's promise; cache look-ups.
-    unsafe {
-        let is_domain = |one: Oid| pg_sys::get_typtype(one) as u8 == pg_sys::TYPTYPE_DOMAIN;
-        within(of, |one| columns(one))
-            .into_iter()
-            .any(|one| is_domain(one) && !types::is_built_in(one))
-    }
-}

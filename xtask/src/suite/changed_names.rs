@@ -239,18 +239,23 @@ fn domains_for_a_remote_function(a: &Arena) -> Result<()> {
     owner(a, "cn_any")?.run(
         "CREATE DOMAIN d AS text CHECK (VALUE <> ''); CREATE TYPE pair AS (a d); CREATE TYPE e AS ENUM ('x');
          CREATE FUNCTION any_type(anyelement) RETURNS void LANGUAGE plpgsql AS $$ BEGIN END $$;
+         CREATE FUNCTION number() RETURNS int LANGUAGE plpgsql AS $$ BEGIN RETURN 1; END $$;
          CREATE FUNCTION named(d) RETURNS void LANGUAGE plpgsql AS $$ BEGIN END $$",
     )?;
     a.run(
         1,
-        "ALTER ROLE cn_any SET multimaster.remote_functions = 'cn_any.any_type, cn_any.named'",
+        "ALTER ROLE cn_any SET multimaster.remote_functions = 'cn_any.any_type, cn_any.named, cn_any.number'",
     )?;
     let session = session_of(a, 1, "cn_any")?;
-    for value in ["'x'::d", "ARRAY['x'::d]", "'(x)'::pair"] {
+    for value in ["'x'::d", "ARRAY['x'::d]", "'(x)'::pair", "'x'::e"] {
         let refused = session.refused(&format!("SELECT any_type({value})"))?;
         ensure!(refused.state == "0A000", "{value}: {refused}");
     }
-    session.run("SELECT any_type('x'::e)")?;
+    session.run("SELECT any_type(ARRAY[1])")?;
+    // Its row would be written while no row travels.
+    let stored = session.refused("CREATE TABLE t AS SELECT number()")?;
+    ensure!(stored.state == "0A000", "{stored}");
+    session.run("CREATE TEMP TABLE own AS SELECT number()")?;
     Ok(session.run("SELECT named('x')").map(drop)?)
 }
 
@@ -264,7 +269,12 @@ fn tables_made_by_explain(a: &Arena) -> Result<()> {
         let refused = session.refused("EXPLAIN (ANALYZE off, ANALYZE) EXECUTE p")?;
         ensure!(refused.state == "0A000", "{query}: {refused}");
     }
-    session.run("PREPARE q AS SELECT 1 AS id INTO TEMP own; EXPLAIN ANALYZE EXECUTE q")?;
+    session.run("SET application_name = mtm_admin")?;
+    for explained in ["EXECUTE p", "CREATE TEMP TABLE x AS EXECUTE p"] {
+        session.refused(&format!("EXPLAIN ANALYZE {explained}"))?;
+    }
+    session.run("RESET application_name")?;
+    session.run("PREPARE q AS SELECT 1 AS id INTO pg_temp.own; EXPLAIN ANALYZE EXECUTE q")?;
     session.run("EXPLAIN (ANALYZE, ANALYZE off) CREATE TABLE t AS SELECT 1")?;
     session.run("PREPARE r AS SELECT 7 AS id; EXPLAIN ANALYZE CREATE TABLE t AS EXECUTE r")?;
     a.expect("SELECT id FROM cn_explain.t", "7")

@@ -272,7 +272,7 @@ impl AtStake {
     }
 }
 
-/// Those of a statement that is about to detach a partition.
+/// Those of a statement that is about to detach a partition, or may give a key to a table that is local without one.
 ///
 /// # Safety
 /// `stmt` is a utility statement, inside a transaction.
@@ -284,7 +284,16 @@ pub(super) unsafe fn at_stake(stmt: *const pg_sys::Node) -> Vec<AtStake> {
             return Vec::new();
         }
         let alter = &*stmt.cast::<pg_sys::AlterTableStmt>();
-        let [command] = elements::<pg_sys::AlterTableCmd>(alter.cmds)[..] else {
+        let commands = elements::<pg_sys::AlterTableCmd>(alter.cmds);
+        let gives_key = |one: &*mut pg_sys::AlterTableCmd| {
+            [Kind::AT_AddConstraint, Kind::AT_AddColumn, Kind::AT_AttachPartition]
+                .contains(&(**one).subtype)
+                && alter.objtype == pg_sys::ObjectType::OBJECT_TABLE
+        };
+        if guc::IGNORE_TABLES_WITHOUT_PK.get() && commands.iter().any(gives_key) {
+            return without_key(alter, &commands);
+        }
+        let [command] = commands[..] else {
             return Vec::new();
         };
         let kind = (*command).subtype;
@@ -308,6 +317,36 @@ pub(super) unsafe fn at_stake(stmt: *const pg_sys::Node) -> Vec<AtStake> {
         let mut parts = vec![parse::look_up(detached.name)];
         parts.extend(oids(sys::find_all_inheritors(table, pg_sys::NoLock as i32, none)));
         AtStake::of(parts)
+    }
+}
+
+/// The local ones of the tables that these commands change.
+///
+/// # Safety
+/// As [`at_stake`].
+unsafe fn without_key(
+    alter: &pg_sys::AlterTableStmt,
+    commands: &[*mut pg_sys::AlterTableCmd],
+) -> Vec<AtStake> {
+    // SAFETY: the parser's names. The locks are the server's own, a moment earlier: until then a table may lose its key.
+    unsafe {
+        if parse::look_up(alter.relation) == pg_sys::InvalidOid {
+            return Vec::new();
+        }
+        let lock = pg_sys::AlterTableGetLockLevel(alter.cmds);
+        let mut tables = vec![permission_checks::locked(alter.relation, lock, Right::Alter)];
+        for command in commands
+            .iter()
+            .filter(|one| (***one).subtype == pg_sys::AlterTableType::AT_AttachPartition)
+        {
+            let name = (*(**command).def.cast::<pg_sys::PartitionCmd>()).name;
+            tables.push(permission_checks::locked(
+                name,
+                pg_sys::AccessExclusiveLock as i32,
+                Right::Alter,
+            ));
+        }
+        AtStake::of(tables.into_iter().flat_map(family).collect())
     }
 }
 

@@ -134,6 +134,11 @@ fn tables_without_pk_ignored(a: &Arena) -> Result<()> {
             let got = a.ask(id, "SELECT string_agg(v::text, ',' ORDER BY v) FROM local_nopk")?;
             ensure!(got == rows, "node {id} has {got}");
         }
+        // With a key it would be common to all, with other rows on each.
+        a.run(3, "DELETE FROM local_nopk")?;
+        let refused = a.on(3)?.refused("ALTER TABLE local_nopk ADD PRIMARY KEY (v)")?;
+        ensure!(refused.message.contains("has rows of its own"), "{refused}");
+        a.run(3, "CREATE TABLE l_later(v int); ALTER TABLE l_later ADD PRIMARY KEY (v); DROP TABLE l_later")?;
         a.expect("SELECT count(*) FROM l_pk", "1")
     })();
     set_everywhere(a, "multimaster.ignore_tables_without_pk", "off")?;

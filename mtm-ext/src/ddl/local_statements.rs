@@ -2,7 +2,7 @@
 //! tables and some large objects.
 
 use super::grant;
-use crate::pg::parse::{bytes, elements, strings, tag};
+use crate::pg::parse::{bytes, elements, quoted, strings, tag};
 use crate::pg::shmem;
 use crate::rows::large_objects;
 use core::sync::atomic::Ordering;
@@ -85,7 +85,14 @@ unsafe fn granted(stmt: *mut pg_sys::GrantStmt) -> Reach {
             // SAFETY: databases are named by String nodes.
             let names = unsafe { strings(objects) };
             let n = names.len();
-            (n, names.into_iter().filter(|name| !is_other_database(name)).collect())
+            (
+                n,
+                names
+                    .iter()
+                    .filter(|name| !is_other_database(name))
+                    .map(|name| quoted(name))
+                    .collect(),
+            )
         }
         ObjectType::OBJECT_LARGEOBJECT => {
             // SAFETY: large objects are named by nodes of numbers.

@@ -52,7 +52,10 @@ pub(super) unsafe fn check(stmt: *const pg_sys::Node, effects: &Effects) {
                 Ok(_) => refuse(&name, node),
                 Err(error) => report::error(
                     PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
-                    format!("could not ask node {node} for the values of type {name}: {error}"),
+                    format!(
+                        "could not ask node {node} for the values of type {name}: {}",
+                        error.for_user()
+                    ),
                     "",
                     "Try again when all nodes are online, or create the type anew.",
                 ),

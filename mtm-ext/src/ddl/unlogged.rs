@@ -84,7 +84,10 @@ pub(super) fn gather(table: pg_sys::Oid) {
             Ok(state) => taken.extend(state.map(|state| (node, state))),
             Err(error) => report::error(
                 PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
-                format!("could not ask node {node} for its rows of unlogged table {name}: {error}"),
+                format!(
+                    "could not ask node {node} for its rows of unlogged table {name}: {}",
+                    error.for_user()
+                ),
                 "",
                 "Try again when all nodes are online.",
             ),

@@ -30,6 +30,22 @@ pub enum ConnError {
     },
 }
 
+impl ConnError {
+    /// What this session's user may read of it. The text of libpq names host and role of a connection string, which is for
+    /// superusers: for others it goes to the log.
+    pub fn for_user(&self) -> String {
+        if matches!(self, Self::Connection(_)) && !super::sqlrun::is_superuser() {
+            pgrx::ereport!(
+                pgrx::PgLogLevel::LOG_SERVER_ONLY,
+                pgrx::PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
+                format!("multimaster: {self}")
+            );
+            return "there is no connection; the server's log says why".to_owned();
+        }
+        self.to_string()
+    }
+}
+
 /// What nodes ask each other begins with it: whoever looks at a server's sessions sees whose they are.
 pub const MARK: &str = "/* multimaster */ ";
 

@@ -71,7 +71,10 @@ fn farthest(relid: pg_sys::Oid, user: &Definition) -> Option<i64> {
             Ok(position) => position.and_then(|at| user.used_up_to(at)),
             Err(error) => report::error(
                 PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
-                format!("could not ask node {node} how far sequence {name} is: {error}"),
+                format!(
+                    "could not ask node {node} how far sequence {name} is: {}",
+                    error.for_user()
+                ),
                 "",
                 "The nodes share the values of a sequence in another way when its step changes. \
                  Try again when all nodes are online.",

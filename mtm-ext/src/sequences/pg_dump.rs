@@ -107,7 +107,10 @@ fn others(known: &Known) -> Vec<i64> {
             Err(error) => {
                 peers.away.insert(node);
                 report::warning(
-                    format!("could not ask node {node} how far it has used the sequences: {error}"),
+                    format!(
+                        "could not ask node {node} how far it has used the sequences: {}",
+                        error.for_user()
+                    ),
                     "The dump does not know of values that only this node has handed out.",
                     "Use setval() after restoring it, or dump again when the node is online.",
                 );

@@ -197,7 +197,7 @@ fn fail(node: NodeId, sqlstate: &str, message: &str, detail: &str) -> ! {
 fn refuse(node: NodeId, error: &ConnError) -> ! {
     report::error(
         PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
-        format!("could not connect to node {node}: {error}"),
+        format!("could not connect to node {node}: {}", error.for_user()),
         "Every node builds and drops its indexes itself.",
         "Try again when all nodes are online.",
     )

@@ -4,7 +4,11 @@
 use super::local_statements::{Reach, reach};
 use super::{capture, drop_owned, if_exists, passwords, text_checks};
 use crate::pg::parse::{own_text, tag};
+use crate::pg::{proc, session, shmem, xact};
+use crate::report;
 use crate::transaction::{other_databases, writes_past_cluster};
+use core::sync::atomic::Ordering;
+use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag, ObjectType};
 use std::ffi::c_char;
 
@@ -19,6 +23,7 @@ pub(super) unsafe fn before(
 ) -> Option<*mut pg_sys::PlannedStmt> {
     // SAFETY: the caller's promise.
     unsafe {
+        refuse_on_copy((*pstmt).utilityStmt);
         if !other_databases::is_other_database() {
             return None;
         }
@@ -45,6 +50,31 @@ pub(super) unsafe fn before(
             }
         }
         hashed
+    }
+}
+
+/// A copy of a node lets everybody into its other databases. It may become a node, with what they have changed.
+unsafe fn refuse_on_copy(stmt: *mut pg_sys::Node) {
+    let of = shmem::header().copied.load(Ordering::Acquire);
+    if of == 0
+        || session::login().superuser
+        || !xact::is_ordinary_process()
+        || proc::is_in_recovery()
+    {
+        return;
+    }
+    // SAFETY: a utility statement.
+    let is_shared = unsafe {
+        matches!(tag(stmt), NodeTag::T_DropOwnedStmt | NodeTag::T_ReassignOwnedStmt)
+            || is_global(stmt) && reach(stmt) != Reach::Here
+    };
+    if is_shared {
+        report::error(
+            PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW,
+            format!("[multimaster] this server is a copy of node {of} and no node yet"),
+            "Roles and the replicated database are the same on all nodes.",
+            "Give the statement on a node of the cluster.",
+        );
     }
 }
 

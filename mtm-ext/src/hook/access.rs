@@ -170,10 +170,11 @@ fn refuse_copy(of: u32, application: &str, database: impl FnOnce() -> u32) {
     );
 }
 
-/// Sessions outlive the promotion of a standby. What they wrote then would be in no cluster.
+/// Sessions outlive the promotion of a standby, and those for replication are let in anywhere. What they wrote would be
+/// in no cluster.
 fn end_on_promoted() {
     let header = shmem::header();
-    if header.standby.load(Ordering::Acquire) != 0
+    if (header.standby.load(Ordering::Acquire) != 0 || session::is_walsender())
         && !proc::is_in_recovery()
         && !sqlrun::is_own()
         && statement_hooks::serves_client()

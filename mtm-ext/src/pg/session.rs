@@ -60,6 +60,12 @@ pub fn leave_last_connections() {
     }
 }
 
+/// Whether this session was opened for replication.
+pub fn is_walsender() -> bool {
+    // SAFETY: a variable of this process.
+    unsafe { pgrx::pg_sys::am_walsender }
+}
+
 /// Whether this session, whose `application_name` is given, is another node's.
 pub fn is_peer(application: &str) -> bool {
     login().superuser && PEERS.contains(&application)

@@ -253,7 +253,7 @@ fn hot_standby(a: &Arena) -> Result<()> {
     standby.configure(&[("port".to_owned(), port.to_string())])?;
     standby.start()?;
     let serves = (|| {
-        a.run(2, "INSERT INTO o_standby VALUES (1)")?;
+        a.run(2, "CREATE ROLE o_user LOGIN; INSERT INTO o_standby VALUES (1)")?;
         until("the standby shows the row", Duration::from_secs(20), || {
             let count = standby.connect()?.one("SELECT count(*) FROM o_standby")?;
             Ok((count == "1").then_some(()))
@@ -264,7 +264,15 @@ fn hot_standby(a: &Arena) -> Result<()> {
         until("the promoted standby refuses clients", Duration::from_secs(20), || {
             let refused = standby.connect().err();
             Ok(refused.filter(|error| error.state == "57P03").map(drop))
-        })
+        })?;
+        // It may become a node, with what is done to roles in its other databases.
+        let way = standby.conninfo().replace(&format!("user={DATABASE}"), "user=o_user");
+        let elsewhere = crate::session::Session::open(
+            &way.replace(&format!("dbname={DATABASE}"), "dbname=postgres"),
+        )?;
+        let refused = elsewhere.refused("ALTER ROLE o_user SET work_mem = '5MB'")?;
+        ensure!(refused.state == "57P03", "{refused}");
+        Ok(())
     })();
     standby.kill()?;
     std::fs::remove_dir_all(a.cluster.dir.join("standby"))?;

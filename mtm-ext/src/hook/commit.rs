@@ -482,7 +482,8 @@ fn give_up(gid: Gid, cause: Option<Cause>, leads: bool, again: bool) -> bool {
     if !(goes_alone || again && cause.as_ref().is_none_or(Cause::passes)) {
         raise(gid, cause)
     }
-    LAST_CAUSE.set(cause);
+    // A group's refusal may show rows of another session.
+    LAST_CAUSE.set(cause.filter(|cause| !leads || cause.passes()));
     false
 }
 

@@ -208,6 +208,8 @@ fn as_user<R>(query: &Statement, work: impl FnOnce() -> R) -> R {
     // A superuser's session would set everything: also what a user may not, who can give a value to a
     // setting that his own session does not know yet.
     let identity = Statement { settings: Vec::new(), ..query.clone() };
+    // Version 15 would let RESET make the transaction one that writes.
+    let _fixed = crate::pg::bgworker::fix_settings(&[c"transaction_read_only"]);
     within(&identity, true, || {
         for (name, value) in &query.settings {
             set_if_allowed(name, value);

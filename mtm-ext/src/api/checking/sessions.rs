@@ -145,9 +145,9 @@ pub fn may_begin_anew((_, error): &Failure, start: Instant) -> bool {
 /// Raises what a node has answered, as if it had happened here.
 pub fn fail((node, error): &Failure) -> ! {
     match error {
-        ConnError::Connection(text) => report::error(
+        ConnError::Connection(_) => report::error(
             PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
-            format!("could not ask node {node}: {text}"),
+            format!("could not ask node {node}: {}", error.for_user()),
             "",
             "When the node is online again, or left out by the others, try again.",
         ),

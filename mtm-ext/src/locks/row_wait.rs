@@ -41,8 +41,6 @@ struct Table {
     key: Vec<(i16, Hashed)>,
     /// Whether it has none: then each change gives a row another name.
     is_keyless: bool,
-    /// How an UPDATE locks its rows.
-    changes: Option<Strength>,
     /// For rows that are read to see their key.
     slot: *mut pg_sys::TupleTableSlot,
 }
@@ -123,7 +121,7 @@ unsafe fn may_change(state: *mut pg_sys::ModifyTableState) -> bool {
         };
         let lists = elements::<pg_sys::List>((*plan).mergeActionLists);
         lists.into_iter().flat_map(|list| elements(list)).any(changes)
-            && !(*(*(*(*state).resultRelInfo).ri_RelationDesc).rd_rel).relrowsecurity
+            && !(*(*(*(*state).rootResultRelInfo).ri_RelationDesc).rd_rel).relrowsecurity
     }
 }
 
@@ -320,12 +318,13 @@ unsafe fn lock_at(
     plan: *mut pg_sys::PlanState,
     relation: pg_sys::Relation,
     place: pg_sys::Datum,
-    strength: impl Fn() -> Strength,
+    strength: impl FnOnce() -> Strength,
     policy: Policy,
 ) -> Got {
     // SAFETY: the caller's promise.
-    let name = || unsafe { row_at(plan, relation, place, &strength) };
-    let Some((mut row, strength)) = name() else { return Got::Row };
+    let name = || unsafe { row_at(plan, relation, place) };
+    let Some(mut row) = name() else { return Got::Row };
+    let strength = strength();
     // SAFETY: as above.
     let relid = unsafe { (*relation).rd_id };
     let keyless = with_watched(plan, |watched| {
@@ -338,7 +337,7 @@ unsafe fn lock_at(
     loop {
         let got = (callbacks().lock_row)(row, strength, policy);
         match name().filter(|_| got == Got::Asked) {
-            Some((newer, _)) if newer != row => row = newer,
+            Some(newer) if newer != row => row = newer,
             _ => return got,
         }
         // Values come back, and who kept the old name could wait in a circle with somebody who wants it.
@@ -373,8 +372,7 @@ unsafe fn row_at(
     plan: *mut pg_sys::PlanState,
     relation: pg_sys::Relation,
     place: pg_sys::Datum,
-    changes: impl FnOnce() -> Strength,
-) -> Option<(Row, Strength)> {
+) -> Option<Row> {
     // SAFETY: the caller's promise. What is known of the table is taken out of the list while functions of
     // types run, which may run queries.
     unsafe {
@@ -383,11 +381,10 @@ unsafe fn row_at(
             let at = watched.tables.iter().position(|table| table.relid == relid)?;
             Some(watched.tables.swap_remove(at))
         });
-        let mut table = known.flatten().unwrap_or_else(|| describe((*plan).state, relation));
-        let strength = *table.changes.get_or_insert_with(changes);
+        let table = known.flatten().unwrap_or_else(|| describe((*plan).state, relation));
         let row = hash_row(&table, relation, place);
         with_watched(plan, |watched| watched.tables.push(table));
-        row.map(|row| (row, strength))
+        row
     }
 }
 
@@ -447,7 +444,7 @@ unsafe fn describe(state: *mut pg_sys::EState, relation: pg_sys::Relation) -> Ta
         let (relid, name) = ((*relation).rd_id, name_of(relation));
         let is_keyless = key_index(relation) == pg_sys::InvalidOid;
         let key = if is_keyless { all_of(relation) } else { key_of(relation).unwrap_or_default() };
-        Table { relid, name, key, is_keyless, changes: None, slot }
+        Table { relid, name, key, is_keyless, slot }
     }
 }
 

@@ -215,7 +215,7 @@ fn many_rows_in_any_order(a: &Arena) -> Result<()> {
 fn equal_rows_are_interchangeable(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE k_queue(job text); INSERT INTO k_queue SELECT 'same' FROM generate_series(1, 400)")?;
     let take = |id: usize| -> Result<usize> {
-        let session = a.on(id)?.patience(Duration::from_secs(60));
+        let session = a.by_votes(id)?.patience(Duration::from_secs(60));
         let mut taken = 0;
         while taken < 30 {
             let job = "DELETE FROM k_queue WHERE ctid = (SELECT ctid FROM k_queue LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING 1";

@@ -366,15 +366,15 @@ impl Target {
                 let mut met = compat::conflicting_row(info, self.row, estate);
                 let row = met.as_mut().and_then(|place| {
                     let place = pg_sys::Datum::from(&raw mut *place);
-                    row_at(plan, (*info).ri_RelationDesc, place, || self.met)
+                    row_at(plan, (*info).ri_RelationDesc, place)
                 });
                 let got = match row {
-                    Some((row, strength)) => {
+                    Some(row) => {
                         if core::mem::take(&mut has_values) && !by_key {
                             // Whoever has the row may want the values yet. They are its own by now.
                             (callbacks().free_rows)(had);
                         }
-                        (callbacks().lock_row)(row, strength, Policy::Wait)
+                        (callbacks().lock_row)(row, self.met, Policy::Wait)
                     }
                     None => {
                         has_values = true;

@@ -68,10 +68,21 @@ unsafe fn written(desc: *const pg_sys::QueryDesc) -> Option<pg_sys::Oid> {
 /// fire where a peer's work is done, and on his own node only a superuser can have that.
 fn escapes_triggers(table: pg_sys::Oid, has_view: bool) -> bool {
     let has_some = |table: pg_sys::Oid| {
-        // SAFETY: the table is locked, by the statement or by `family`.
+        // SAFETY: the table is locked, by the statement or by `family`, and has so many triggers.
         unsafe {
             let relation = pg_sys::table_open(table, pg_sys::NoLock.cast_signed());
-            let has_some = !(*relation).trigdesc.is_null() || !(*relation).rd_rules.is_null();
+            let is_usual = |trigger: &pg_sys::Trigger| {
+                trigger.tgenabled as u8 == pg_sys::TRIGGER_FIRES_ON_ORIGIN
+            };
+            let has_some = !(*relation).rd_rules.is_null()
+                || (*relation).trigdesc.as_ref().is_some_and(|all| {
+                    core::slice::from_raw_parts(
+                        all.triggers,
+                        all.numtriggers.unsigned_abs() as usize,
+                    )
+                    .iter()
+                    .any(is_usual)
+                });
             pg_sys::table_close(relation, pg_sys::NoLock.cast_signed());
             has_some
         }
@@ -110,14 +121,19 @@ pub(super) unsafe fn skips_statement(
         }
     }
     // SAFETY: the caller's promise.
-    let writes = in_function && unsafe { capture::concerns_others(pstmt, query, false) };
+    let writes = in_function
+        && unsafe {
+            // The tables that it makes come as parts of it.
+            tag((*pstmt).utilityStmt) == NodeTag::T_ImportForeignSchemaStmt
+                || capture::concerns_others(pstmt, query, false)
+        };
     if writes && applying::execution() == Execution::Schema {
         refuse("what all nodes have");
     }
     // SAFETY: the caller's promise.
     if in_function
         && !writes
-        && !applying::has_session()
+        && !super::temporary_in_scripts::has_scratch()
         && unsafe { capture::changes_schema((*pstmt).utilityStmt) }
     {
         // The server refuses temporary tables here, but no types. The next user's statements would find them first.

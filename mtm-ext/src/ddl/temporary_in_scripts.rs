@@ -7,7 +7,17 @@
 
 use crate::pg::compat;
 use pgrx::pg_sys;
+use std::cell::Cell;
 use std::ffi::{CStr, CString};
+
+thread_local! {
+    static IS_THERE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether what is temporary now goes with the running statement.
+pub(super) fn has_scratch() -> bool {
+    IS_THERE.get()
+}
 
 /// While this exists, schemas of ours are the session's temporary ones: that of what is created,
 /// and that of the server's own tables for long values.
@@ -29,6 +39,7 @@ impl Scratch {
             pg_sys::CommandCounterIncrement();
             pg_sys::SetTempNamespaceState(schemas[0], schemas[1]);
         }
+        IS_THERE.set(true);
         Self(schemas)
     }
 
@@ -55,6 +66,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
+        IS_THERE.set(false);
         // SAFETY: as in `new`; also after an error, which takes the schema back.
         unsafe { pg_sys::SetTempNamespaceState(pg_sys::InvalidOid, pg_sys::InvalidOid) };
     }

@@ -63,6 +63,8 @@ fn no_temporary_type_is_left_for_the_next(a: &Arena) -> Result<()> {
     for statement in [
         format!("ALTER TABLE t ADD b text DEFAULT on_three({what})"),
         format!("INSERT INTO calls VALUES ({what})"),
+        // After this statement the process ends with its transaction, but rows of others may come before that.
+        format!("ALTER ROLE CURRENT_USER SET work_mem = '4MB'; INSERT INTO calls VALUES ({what})"),
     ] {
         let refused = session.refused(&statement)?;
         ensure!(refused.to_string().contains("temporary objects"), "{statement}: {refused}");

@@ -106,8 +106,9 @@ pub(super) unsafe fn may_create(stmt: *const pg_sys::Node) -> bool {
 pub(super) fn refuse_created(effects: &Effects) {
     // SAFETY: between two commands of a transaction.
     unsafe { pg_sys::CommandCounterIncrement() };
+    // SAFETY: cache look-ups of relations that are there.
     let is_temporary =
-        |relation| temporary_dependencies::is_temporary(pg_sys::RelationRelationId, relation);
+        |relation| unsafe { pg_sys::isAnyTempNamespace(pg_sys::get_rel_namespace(relation)) };
     if !effects.new_relations().all(is_temporary) {
         crate::report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,

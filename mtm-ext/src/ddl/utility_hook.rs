@@ -363,12 +363,12 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     }
     // SAFETY: it has run.
     let changed = unsafe { changed_objects::ended(stmt, running.compared, begun.origin) };
-    let is_everywhere = begun.origin && running.compared.is_some()
+    let is_foreseen = begun.origin
+        && (running.compared.is_some() || matches!(running.captured, Some(Captured::Here)))
         || applying::execution() == applying::Execution::Whole
         || session::everywhere();
     // SAFETY: a variable of the session; a utility statement.
-    if !is_everywhere && unsafe { !pg_sys::creating_extension && create_table_as::may_create(stmt) }
-    {
+    if !is_foreseen && unsafe { !pg_sys::creating_extension && create_table_as::may_create(stmt) } {
         create_table_as::refuse_created(&running.effects);
     }
     if let Some(captured) = &running.captured {

@@ -262,9 +262,12 @@ fn domains_for_a_remote_function(a: &Arena) -> Result<()> {
 /// The server executes what is explained without showing it to anybody.
 fn tables_made_by_explain(a: &Arena) -> Result<()> {
     let session = owner(a, "cn_explain")?;
-    for query in
-        ["SELECT 1 AS id INTO t WHERE false", "SELECT 1 AS id INTO UNLOGGED t UNION SELECT 2"]
-    {
+    session.run("CREATE DOMAIN pg_temp.d AS int")?;
+    for query in [
+        "SELECT 1 AS id INTO t WHERE false",
+        "SELECT NULL::pg_temp.d AS c INTO UNLOGGED t",
+        "SELECT 1 AS id INTO UNLOGGED t UNION SELECT 2",
+    ] {
         session.run(&format!("DEALLOCATE ALL; PREPARE p AS {query}; EXPLAIN EXECUTE p"))?;
         let refused = session.refused("EXPLAIN (ANALYZE off, ANALYZE) EXECUTE p")?;
         ensure!(refused.state == "0A000", "{query}: {refused}");

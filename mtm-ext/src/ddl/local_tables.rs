@@ -346,7 +346,11 @@ unsafe fn without_key(
                 Right::Alter,
             ));
         }
-        AtStake::of(tables.into_iter().flat_map(family).collect())
+        // Others keep their rows to themselves with a key, too.
+        let is_logged = |table: &pg_sys::Oid| {
+            pg_sys::get_rel_persistence(*table) as u8 == pg_sys::RELPERSISTENCE_PERMANENT
+        };
+        AtStake::of(tables.into_iter().flat_map(family).filter(is_logged).collect())
     }
 }
 

@@ -139,6 +139,7 @@ fn tables_without_pk_ignored(a: &Arena) -> Result<()> {
         let refused = a.on(3)?.refused("ALTER TABLE local_nopk ADD PRIMARY KEY (v)")?;
         ensure!(refused.message.contains("has rows of its own"), "{refused}");
         a.run(3, "CREATE TABLE l_later(v int); ALTER TABLE l_later ADD PRIMARY KEY (v); DROP TABLE l_later")?;
+        a.run(3, "CREATE TEMP TABLE own AS SELECT 1 AS v; ALTER TABLE own ADD PRIMARY KEY (v)")?;
         a.expect("SELECT count(*) FROM l_pk", "1")
     })();
     set_everywhere(a, "multimaster.ignore_tables_without_pk", "off")?;

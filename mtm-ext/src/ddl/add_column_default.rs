@@ -62,8 +62,8 @@ pub(super) fn announce(set_again: &[Vec<u8>], effects: &Effects) {
 enum Computed {
     /// Perhaps with another result.
     Differently,
-    /// With the same, if a user's function does what it says, and does not fail.
-    ByFunction,
+    /// With the same, if a user's function does what it says, and does not fail, and nothing is changed meanwhile.
+    Alike,
 }
 
 fn computed_on_each_node(table: pg_sys::Oid, number: i16, is_set_again: bool) -> Option<Computed> {
@@ -81,7 +81,13 @@ fn computed_on_each_node(table: pg_sys::Oid, number: i16, is_set_again: bool) ->
             // It was computed for each row, and these travel.
             _ if !has_value && pg_sys::contain_volatile_functions(default) => None,
             _ if pg_sys::contain_mutable_functions(default) => Some(Computed::Differently),
-            _ if calls_users(default, core::ptr::null_mut()) => Some(Computed::ByFunction),
+            _ if calls_users(default, core::ptr::null_mut()) => Some(Computed::Alike),
+            // Its domain may have another default by the time they execute the statement.
+            _ if pg_sys::get_typtype(pg_sys::get_atttype(table, number)) as u8
+                == pg_sys::TYPTYPE_DOMAIN =>
+            {
+                Some(Computed::Alike)
+            }
             _ => None,
         };
         pg_sys::relation_close(relation, pg_sys::NoLock as i32);

@@ -23,6 +23,7 @@ checks!("schema_races":
     names_that_were_exchanged,
     one_name_for_two_tables_that_both_change,
     rewrites_of_one_side_only,
+    defaults_of_domains,
     names_that_are_gone,
     names_of_toast_tables,
     two_statements_at_the_same_moment,
@@ -407,6 +408,18 @@ fn rewrites_of_one_side_only(a: &Arena) -> Result<()> {
                 add,
                 "ALTER FUNCTION f() STABLE",
             ),
+        ],
+    )
+}
+
+/// Rows that were there before a column have the default of that moment.
+fn defaults_of_domains(a: &Arena) -> Result<()> {
+    let (add, set) = ("ALTER TABLE t ADD c d", "ALTER DOMAIN d SET DEFAULT 2");
+    all(
+        a,
+        &[
+            race("CREATE TABLE t AS SELECT 1 AS a; CREATE DOMAIN d AS int DEFAULT 1", add, set),
+            race("CREATE TABLE t AS SELECT 1 AS a; CREATE DOMAIN d AS int", add, set),
         ],
     )
 }

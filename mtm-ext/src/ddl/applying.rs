@@ -19,7 +19,7 @@ pub(super) enum Execution {
 
 thread_local! {
     static RUNNING: Cell<Execution> = const { Cell::new(Execution::Nothing) };
-    /// Whether this process has executed something whole: see [`has_session`].
+    /// Whether this process has executed something whole, or a user's function for a schema change: see [`has_session`].
     static SESSION: Cell<bool> = const { Cell::new(false) };
     /// Whether others have committed what this process executes.
     static REPLAYS: Cell<bool> = const { Cell::new(false) };

@@ -33,6 +33,7 @@ mod capture;
 mod captured;
 mod changed_objects;
 mod classify;
+mod compiled_functions;
 pub(crate) mod concurrently;
 mod context;
 mod create_like;
@@ -106,6 +107,7 @@ pub(crate) use message::{emit, note_unchecked};
 pub(crate) use retry_without_functions::check_complete;
 pub(crate) use revoked_rights::with_schema;
 pub(crate) use session::{mark_replicable, replicates, share};
+pub(crate) use side_effects::check_setval;
 pub(crate) use skip_statement::{
     failed as failed_statement, replay_begins, tries_without_functions,
 };

@@ -65,6 +65,7 @@ extern "C-unwind" fn note(
             }
         }
         large_objects::called(object);
+        super::compiled_functions::called(object);
         super::replay_timeout::prepared(object);
         return;
     }

@@ -156,8 +156,8 @@ pub(super) fn check_truncate(table: pg_sys::Oid) {
     }
 }
 
-/// A function calls the server's own `setval()`.
-pub(super) fn check_setval() {
+/// A function calls `setval()`.
+pub(crate) fn check_setval() {
     if applying::execution() == Execution::Schema {
         refuse("the position of a sequence");
     }

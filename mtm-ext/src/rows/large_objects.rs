@@ -96,8 +96,10 @@ pub fn called(function: Oid) {
         957 | 715 => (true, false),
         3457 | 764 | 767 => (true, true),
         955 | 3460 | 1004 | 3172 => (false, true),
-        // lo_unlink
-        964 if is_watched() => return noted(|noted| noted.unlinks = true),
+        // lo_unlink, and whatever may lead to its code, as the trigger of extension lo does.
+        964 | pg_sys::FirstNormalObjectId.. if is_watched() => {
+            return noted(|noted| noted.unlinks = true);
+        }
         _ => return,
     };
     if writes && is_watched() {

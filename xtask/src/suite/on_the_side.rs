@@ -26,6 +26,7 @@ checks!("on_the_side":
     nothing_common_becomes_temporary,
     no_temporary_type_is_left_for_the_next,
     no_write_gets_past_a_trigger,
+    no_function_is_kept_as_another_role_had_it,
     tables_of_others_stay_common,
     types_within_types,
 );
@@ -91,6 +92,35 @@ fn no_write_gets_past_a_trigger(a: &Arena) -> Result<()> {
         session.run(&format!("INSERT INTO calls VALUES ({what})"))?;
     }
     a.expect("SELECT count(*) FROM (TABLE ots_guarded UNION ALL TABLE ots_behind) both_of", "0")
+}
+
+/// PL/pgSQL finds the types of variables once in a process, with the path of whoever calls first.
+fn no_function_is_kept_as_another_role_had_it(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_first")?;
+    a.run(
+        1,
+        "CREATE FUNCTION ots_common() RETURNS pg_catalog.text IMMUTABLE LANGUAGE plpgsql AS
+           $$ DECLARE v text; BEGIN v := 'x'; RETURN v; END $$;
+         CREATE TABLE ots_later AS SELECT 1 AS id",
+    )?;
+    session.run(
+        "CREATE FUNCTION looks() RETURNS bool LANGUAGE plpgsql AS
+           $$ BEGIN IF current_user <> 'ots_first' THEN RAISE 'called as %', current_user; END IF; RETURN true; END $$;
+         CREATE DOMAIN text AS pg_catalog.text CHECK (looks());
+         CREATE FUNCTION key(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = ots_first, pg_catalog AS
+           $$ DECLARE v pg_catalog.text := CASE WHEN $1 > 0 THEN public.ots_common() END; BEGIN RETURN $1; END $$;
+         CREATE TABLE t (id int PRIMARY KEY); CREATE INDEX ON t (key(id)); SET search_path = ots_first, pg_catalog",
+    )?;
+    for round in 1..=3 {
+        for first in [
+            format!("ALTER TABLE t ADD c{round} pg_catalog.text DEFAULT public.ots_common()"),
+            format!("INSERT INTO t (id) VALUES ({round})"),
+        ] {
+            session.run(&first)?;
+            a.run(1, "ALTER TABLE ots_later ADD c text DEFAULT ots_common(); ALTER TABLE ots_later DROP c")?;
+        }
+    }
+    a.run(1, "DROP TABLE ots_later, ots_first.t; DROP FUNCTION ots_common").map(drop)
 }
 
 /// Names in a value are looked for with the server's rights. No check of a domain runs meanwhile, also when constraints

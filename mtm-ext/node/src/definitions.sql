@@ -986,3 +986,16 @@ SELECT format('membership of %s in role %s', m.member, m.role), 'role ' || m.mem
                                upper(to_jsonb(g) ->> 'inherit_option'), upper(to_jsonb(g) ->> 'set_option'))
                     WHEN g.admin_option THEN ' WITH ADMIN OPTION' ELSE '' END) AS o(options)
          GROUP BY g.member, g.roleid) AS m
+
+ UNION ALL
+SELECT format('privileges on parameter %s for %s', p.parname, p.who), 'role ' || nullif(p.who, 'PUBLIC'), NULL, p.def, p.grants,
+       p.revokes || '; ' || p.grants, p.revokes
+  FROM (SELECT parname, who, string_agg(def, ', ' ORDER BY def COLLATE "C") AS def,
+               string_agg(format('GRANT %s ON PARAMETER %I TO %s%s', privilege_type, parname, who, passes), '; ') AS grants,
+               format('REVOKE ALL ON PARAMETER %I FROM %s CASCADE', parname, who) AS revokes
+          FROM (SELECT DISTINCT g.parname, a.privilege_type, o.passes, a.privilege_type || o.passes AS def,
+                       CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(a.grantee)) END AS who
+                  FROM pg_parameter_acl AS g CROSS JOIN LATERAL aclexplode(g.paracl) AS a
+                 CROSS JOIN LATERAL (SELECT CASE WHEN a.is_grantable THEN ' WITH GRANT OPTION' ELSE '' END) AS o(passes)
+                 WHERE a.grantee <> 10) AS one
+         GROUP BY parname, who) AS p

@@ -17,8 +17,14 @@ const SETTINGS: &str = "SET extra_float_digits = 3; SET datestyle = 'ISO, YMD'; 
      SET quote_all_identifiers = off; SET jit = off";
 
 /// Objects that each server may have otherwise without harm to the cluster, by the beginnings of their names.
-const HARMLESS: [&str; 5] =
-    ["role ", "password of ", "configuration of ", "membership of ", "comment on "];
+const HARMLESS: [&str; 6] = [
+    "role ",
+    "password of ",
+    "configuration of ",
+    "membership of ",
+    "comment on ",
+    "privileges on parameter ",
+];
 
 /// Characters of a statement that is proposed.
 const SHORT: usize = 200;

@@ -161,6 +161,7 @@ fn apply_statement(mut s: Statement) {
     drop(emptying);
     emit(&Message::End);
     let touched = touched_relations::take();
+    lock_holders::lock_enums_of(&touched.all);
     super::identify_rows(&touched.all);
     sequences::adjust_touched(&touched, false);
     drop(running);

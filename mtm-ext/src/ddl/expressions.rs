@@ -19,6 +19,8 @@ const STATISTICS: u32 = 3381;
 const FUNCTIONS: u32 = 1255;
 const TYPES: u32 = 1247;
 const RELATIONS: u32 = 1259;
+const COLLATIONS: u32 = 3456;
+const SEARCH_CONFIGURATIONS: u32 = 3602;
 
 /// Indexes of `pg_policy` and `pg_type` by OID, and of `pg_attrdef` by table.
 const POLICY_BY_OID: u32 = 3257;
@@ -47,6 +49,7 @@ pub(super) fn of_new(class: Oid, oid: Oid) -> Vec<Vec<u8>> {
         FUNCTIONS => {
             vec![
                 written(pg_sys::F_PG_GET_FUNCTION_ARGUMENTS, oid),
+                written(pg_sys::F_PG_GET_FUNCTION_RESULT, oid),
                 written(pg_sys::F_PG_GET_FUNCTION_SQLBODY, oid),
             ]
         }
@@ -60,6 +63,7 @@ pub(super) fn of_new(class: Oid, oid: Oid) -> Vec<Vec<u8>> {
             parts.push(written(pg_sys::F_PG_GET_PARTKEYDEF, oid));
             parts
         }
+        COLLATIONS => collation(oid),
         _ => Vec::new(),
     };
     parts.push(comment(class, oid, 0));
@@ -88,10 +92,57 @@ pub(super) fn of_changed(class: Oid, oid: Oid) -> Vec<Vec<u8>> {
             parts.push(expression(b"with check ", row(POLICY_CHECK), table));
             parts.extend(row(POLICY_ROLES).map(roles));
         }),
+        SEARCH_CONFIGURATIONS => parts = mappings(oid),
         _ => {}
     }
     parts.retain(|part| !part.is_empty());
     parts
+}
+
+/// A copy of another one does not depend on that. Its version is each node's own.
+fn collation(oid: Oid) -> Vec<Vec<u8>> {
+    const BY_OID: u32 = 3085;
+    let mut parts = Vec::new();
+    own_rows(COLLATIONS, BY_OID, (1, oid), |row| {
+        let byte = |column| row(column).map_or(0, |value: Datum| value.value() as u8);
+        let provider = char::from(byte(pg_sys::Anum_pg_collation_collprovider));
+        let is_deterministic = byte(pg_sys::Anum_pg_collation_collisdeterministic) != 0;
+        parts.push(format!("provider {provider}, deterministic {is_deterministic}").into_bytes());
+        for column in pg_sys::Anum_pg_collation_collcollate..pg_sys::Anum_pg_collation_collversion {
+            // SAFETY: these columns are texts; the result is a copy.
+            let text = row(column)
+                .map(|text| unsafe { bytes(pg_sys::text_to_cstring(text.cast_mut_ptr())) });
+            parts.push([&b"locale "[..], &text.unwrap_or_default()].concat());
+        }
+    });
+    parts
+}
+
+/// The dictionaries of a text search configuration for each kind of token, which a copy takes from its model.
+fn mappings(configuration: Oid) -> Vec<Vec<u8>> {
+    /// pg_ts_config_map, and its index.
+    const MAPPINGS: (u32, u32) = (3603, 3609);
+    let mut all = Vec::new();
+    // SAFETY: inside a transaction. A row has configuration, kind of token, place and dictionary.
+    unsafe {
+        let (keys, now) = ([(1, configuration)], core::ptr::null_mut());
+        catalog::scan(MAPPINGS.0.into(), Some(MAPPINGS.1.into()), keys, now, |row| {
+            all.push(*pg_sys::GETSTRUCT(row).cast::<[u32; 4]>());
+            false
+        });
+    }
+    all.sort_unstable();
+    let named = |[_, token, _, dictionary]: [u32; 4]| {
+        // SAFETY: the server's function for an OID; the result is a copy.
+        let dictionary = unsafe {
+            bytes(pg_sys::OidOutputFunctionCall(
+                pg_sys::F_REGDICTIONARYOUT.into(),
+                dictionary.into(),
+            ))
+        };
+        [format!("token {token} by ").as_bytes(), &dictionary].concat()
+    };
+    all.into_iter().map(named).collect()
 }
 
 /// Gives `each` the columns of those rows of a catalog with this key that the running transaction has written.

@@ -217,7 +217,15 @@ unsafe fn converts_alike(
         let mut function = pg_sys::InvalidOid;
         let how = pg_sys::CoercionContext::COERCION_ASSIGNMENT;
         pg_sys::find_coercion_pathway(new, old, how, &raw mut function);
-        built_in(new) && built_in(old) && built_in(function)
+        // Names of objects and their numbers are not alike on all nodes, nor at all times.
+        let is_plain = |of: pg_sys::Oid| {
+            let parts = [of, pg_sys::get_element_type(of)];
+            built_in(of)
+                && !parts
+                    .into_iter()
+                    .any(|one| crate::rows::names_an_object(one) || one == pg_sys::ACLITEMOID)
+        };
+        is_plain(new) && is_plain(old) && built_in(function)
     }
 }
 

@@ -141,6 +141,8 @@ unsafe extern "C-unwind" fn before(
     if unsafe { notify::skips((*pstmt).utilityStmt) } {
         return Begun { course: Course::Done, ..nothing };
     }
+    // SAFETY: the server's argument.
+    unsafe { lock_holders::lock_shared((*pstmt).utilityStmt) };
     let applying = applying::running();
     let origin = !applying && session::replicates();
     // SAFETY: reads a variable of the session.
@@ -424,6 +426,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
         let touched = touched_relations::take();
         super::unlogged::tell(&touched.all);
         xact::keeping_locks(|| {
+            lock_holders::lock_enums_of(&touched.all);
             super::identify_rows(&touched.all);
             sequences::adjust_touched(&touched, true);
         });

@@ -20,6 +20,11 @@ use crate::pg::rights::{self, User};
 /// Whether a relation has such values. Its rows may differ between nodes without anybody's fault: the number that
 /// is an object's on one node is nothing on another.
 pub fn names_objects(relation: Oid) -> bool {
+    types_of_rows(relation).into_iter().any(types::names_an_object)
+}
+
+/// The type of a relation's rows, and all within it.
+pub(crate) fn types_of_rows(relation: Oid) -> Vec<Oid> {
     // Without a lock: the table's may be anybody's by now.
     let type_of = |relation: Oid, number: i16| {
         let cache = pg_sys::SysCacheIdentifier::ATTNUM as i32;
@@ -40,8 +45,6 @@ pub fn names_objects(relation: Oid) -> bool {
             (1..).map_while(|number| type_of(relation, number)).collect()
         };
         nested_types::within(pg_sys::get_rel_type_id(relation), columns)
-            .into_iter()
-            .any(types::names_an_object)
     }
 }
 

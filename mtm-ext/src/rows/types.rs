@@ -227,7 +227,7 @@ pub(super) unsafe fn with_texts<const N: usize, R>(
 }
 
 /// Types whose binary form is the OID of an object.
-pub(super) fn names_an_object(typid: Oid) -> bool {
+pub(crate) fn names_an_object(typid: Oid) -> bool {
     matches!(
         typid,
         pg_sys::REGPROCOID

@@ -373,6 +373,9 @@ pub(crate) fn like_identity(sources: &[pg_sys::Oid], table: pg_sys::Oid) {
     let _superuser = Superuser::begin();
     for source in sources {
         for (from, to) in identities(*source, table) {
+            // ALTER SEQUENCE waits for this: the other nodes copy it later.
+            // SAFETY: a lock of this transaction.
+            unsafe { pg_sys::LockRelationOid(from, pg_sys::RowExclusiveLock.cast_signed()) };
             let Some(record) = recorded(from) else {
                 continue;
             };

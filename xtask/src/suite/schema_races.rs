@@ -24,6 +24,9 @@ checks!("schema_races":
     one_name_for_two_tables_that_both_change,
     rewrites_of_one_side_only,
     defaults_of_domains,
+    copies_of_what_changes,
+    values_that_are_renamed,
+    nothing_to_take_away,
     names_that_are_gone,
     names_of_toast_tables,
     two_statements_at_the_same_moment,
@@ -68,6 +71,14 @@ const STATE: &str = r"
       UNION ALL SELECT concat_ws(' ', p.oid::regprocedure, proowner::regrole, proacl,
         obj_description(p.oid, 'pg_proc'), pg_get_function_sqlbody(p.oid)) FROM pg_proc p
         WHERE pronamespace::regnamespace::text LIKE 'sr%'
+      UNION ALL SELECT concat_ws(' ', p.oid::regprocedure, prorettype::regtype) FROM pg_proc p
+        WHERE pronamespace::regnamespace::text LIKE 'sr%'
+      UNION ALL SELECT concat_ws(' ', c.oid::regcollation, collcollate) FROM pg_collation c
+        WHERE collnamespace::regnamespace::text LIKE 'sr%'
+      UNION ALL SELECT concat_ws(' ', mapcfg::regconfig, count(*)) FROM pg_ts_config_map WHERE mapcfg >= 16384 GROUP BY mapcfg
+      UNION ALL SELECT concat_ws(' ', sequencename, increment_by) FROM pg_sequences WHERE schemaname LIKE 'sr%'
+      UNION ALL SELECT concat_ws(' ', rolname, rolconfig, ARRAY(SELECT roleid::regrole::text FROM pg_auth_members WHERE member = r.oid ORDER BY 1),
+        has_parameter_privilege(rolname, 'log_duration', 'SET')) FROM pg_roles r WHERE rolname LIKE 'sr\_%'
       UNION ALL SELECT concat_ws(' ', t.oid::regtype, typowner::regrole, typacl) FROM pg_type t
         WHERE typnamespace::regnamespace::text LIKE 'sr%'
       UNION ALL SELECT concat_ws(' ', polname, polrelid::regclass, pg_get_expr(polqual, polrelid)) FROM pg_policy
@@ -420,6 +431,77 @@ fn defaults_of_domains(a: &Arena) -> Result<()> {
         &[
             race("CREATE TABLE t AS SELECT 1 AS a; CREATE DOMAIN d AS int DEFAULT 1", add, set),
             race("CREATE TABLE t AS SELECT 1 AS a; CREATE DOMAIN d AS int", add, set),
+        ],
+    )
+}
+
+/// A copy does not depend on its model.
+fn copies_of_what_changes(a: &Arena) -> Result<()> {
+    all(
+        a,
+        &[
+            race(
+                "CREATE TABLE t (a int)",
+                "CREATE FUNCTION g() RETURNS t.a%TYPE LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'",
+                "ALTER TABLE t ALTER a TYPE bigint",
+            ),
+            race(
+                "CREATE TEXT SEARCH CONFIGURATION o (COPY = simple)",
+                "CREATE TEXT SEARCH CONFIGURATION c (COPY = o)",
+                "ALTER TEXT SEARCH CONFIGURATION o DROP MAPPING FOR email",
+            ),
+            race(
+                "CREATE COLLATION o (LOCALE = 'C')",
+                "CREATE COLLATION c FROM o",
+                "DROP COLLATION o; CREATE COLLATION o (LOCALE = 'POSIX')",
+            ),
+            race(
+                "CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY)",
+                "CREATE TABLE n (LIKE t INCLUDING IDENTITY)",
+                "ALTER SEQUENCE t_id_seq INCREMENT 5",
+            ),
+        ],
+    )
+}
+
+fn values_that_are_renamed(a: &Arena) -> Result<()> {
+    let before = "CREATE TYPE e AS ENUM ('a', 'b'); CREATE TABLE t AS SELECT 1 AS id";
+    let rename = "ALTER TYPE e RENAME VALUE 'a' TO 'c'; ALTER TYPE e RENAME VALUE 'b' TO 'a'";
+    all(
+        a,
+        &[
+            race(
+                before,
+                "ALTER TABLE t ADD c e DEFAULT 'a'; ALTER TABLE t ALTER c DROP DEFAULT",
+                rename,
+            ),
+            race(before, "CREATE TABLE n (x e[]); INSERT INTO n VALUES ('{a}')", rename),
+            race(
+                "CREATE TABLE o (); CREATE TABLE t AS SELECT 'o'::regclass AS c",
+                "ALTER TABLE t ALTER c TYPE text",
+                "ALTER TABLE o RENAME TO p",
+            ),
+            race(
+                "CREATE TABLE o (); CREATE TABLE t AS SELECT 'o'::regclass AS c",
+                "ALTER TABLE t ALTER c TYPE bigint",
+                "",
+            ),
+        ],
+    )
+}
+
+/// The open one writes no row on its own node, and would on the others.
+fn nothing_to_take_away(a: &Arena) -> Result<()> {
+    all(
+        a,
+        &[
+            race("", "ALTER ROLE sr_one RESET work_mem", "ALTER ROLE sr_one SET work_mem = '8MB'"),
+            race("", "REVOKE sr_one FROM sr_two", "GRANT sr_one TO sr_two"),
+            race(
+                "",
+                "REVOKE SET ON PARAMETER log_duration FROM sr_one",
+                "GRANT SET ON PARAMETER log_duration TO sr_one",
+            ),
         ],
     )
 }

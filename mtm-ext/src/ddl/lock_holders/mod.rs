@@ -6,11 +6,13 @@
 
 mod dependents;
 mod lock_table;
+mod objects;
 mod on_peer;
 mod sessions;
 mod table_names;
 mod tables;
 
+pub(super) use objects::{lock_enums_of, lock_shared};
 pub(crate) use on_peer::await_users;
 
 use crate::pg::callbacks::callbacks;
@@ -82,7 +84,10 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
 /// `stmt` is a utility statement that is about to run.
 pub(super) unsafe fn lock_written_by_name(stmt: *const pg_sys::Node) {
     // SAFETY: the caller's promise.
-    unsafe { tables::Tables::lock_written_by_name(stmt) }
+    unsafe {
+        objects::lock_relabeled_enum(stmt);
+        tables::Tables::lock_written_by_name(stmt);
+    }
 }
 
 /// The same in a database that is not replicated, which has the roles of all.

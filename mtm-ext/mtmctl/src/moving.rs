@@ -1,4 +1,4 @@
-//! `mtmctl move`: a database comes from another server into a cluster while it is used.
+//! `mtmctl move`: a database goes from one server or cluster to another while it is used.
 //!
 //! What both sides have says how far that is, so the command may be interrupted at any moment and run
 //! again: specs/adr/0320.
@@ -6,11 +6,16 @@
 mod back;
 mod check;
 mod compare;
+mod dump;
+mod gate;
 mod hold;
+mod large_objects;
 mod names;
+mod nodes;
 mod roles;
 mod rows;
 mod schema;
+mod sequences;
 mod sides;
 mod steps;
 mod switch;
@@ -30,7 +35,7 @@ const BEHIND: Duration = Duration::from_secs(10);
 /// Options of `mtmctl move`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// How to connect to the database that moves; the server of --to connects in the same way
+    /// How to connect to the database that moves: to one node, if it is a cluster. The server of --to connects in the same way
     #[arg(long, value_name = "CONNINFO")]
     from: String,
     /// How to connect to the empty database that takes its place: to one node, if it is a cluster
@@ -79,6 +84,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         return back::run(&sides, if options.back { Wish::Switch } else { Wish::Cancel });
     }
     let facts = sides.look(wish)?;
+    if facts.published && !facts.kept {
+        nodes::no_other_keeps(&sides)?;
+    }
     if facts.closed && rows::refuses(&sides.new)? {
         bail!("both sides refuse writes: the way back was interrupted. Say --back once more");
     }
@@ -107,6 +115,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let way = if options.way_back { Way::AndBack } else { Way::There };
     let end = go(&sides, wish, way)?;
+    if end == End::Follows {
+        large_objects::Copier::begin(&sides)?;
+    }
     say(&sides, end, wish)?;
     if end == End::Moved && sides.look(wish)?.follows {
         println!("the old side follows: --back lets it take its place again, --finish ends that");

@@ -22,6 +22,9 @@ const LOOK: Duration = Duration::from_secs(1);
 const LOOK_AROUND: Duration = Duration::from_secs(5);
 /// What strangers hear when the node cannot be asked. Why not names hosts and roles.
 const NOT_ASKED: &str = "the node cannot be asked; the log of mtmctl serve says why";
+/// Whether `mtmctl move` has closed the cluster. The owner of the database could make a function of that name.
+const MOVED: &str = "SELECT EXISTS (SELECT FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = p.pronamespace \
+     JOIN pg_roles AS r ON r.oid = p.proowner WHERE n.nspname = 'mtm_move' AND p.proname = 'refuse' AND r.rolsuper)";
 
 /// Options of `mtmctl serve`.
 #[derive(Debug, clap::Args)]
@@ -127,8 +130,12 @@ fn look(node: &Node, session: &mut Session, seen: &Mutex<Seen>) -> Result<()> {
     })?;
     let row = rows.into_iter().next().unwrap_or_default();
     let field = |i: usize| row.get(i).map_or("", String::as_str);
-    let accepts = field(0) == "t";
-    let state = format!("{} {}", field(1), field(2)).trim().to_owned();
+    let moved = field(0) == "t" && session.ask(MOVED)? == [["t"]];
+    let accepts = field(0) == "t" && !moved;
+    let state = match moved {
+        true => "the database has moved to another place".to_owned(),
+        false => format!("{} {}", field(1), field(2)).trim().to_owned(),
+    };
     let metrics = match node.is_old() {
         true => Vec::new(),
         false => session.ask("SELECT name, labels, value FROM mtm.metrics()")?,

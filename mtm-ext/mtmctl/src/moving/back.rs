@@ -2,19 +2,15 @@
 //! whose rows are there already.
 
 use super::hold::Hold;
+use super::nodes;
 use super::rows;
 use super::schema;
-use super::sides::{Sides, is_node};
+use super::sides::Sides;
 use super::steps::{End, Wish};
 use super::switch::Way;
 use crate::progress::Step;
-use crate::sql::{Node, Session};
+use crate::sql::Session;
 use anyhow::{Context, Result, ensure};
-use std::time::{Duration, Instant};
-
-/// How long the last clients may take to leave.
-const QUIET_WITHIN: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(200);
 
 /// Makes everything for the way back while the old side still works. Nothing flows yet.
 pub(super) fn prepare(sides: &Sides) -> Result<()> {
@@ -68,6 +64,9 @@ pub(super) fn run(there: &Sides, wish: Wish) -> Result<()> {
     );
     let back = there.reversed()?;
     let mut facts = back.look(Wish::Follow)?;
+    if facts.published && !facts.kept {
+        nodes::no_other_keeps(&back)?;
+    }
     if !facts.closed {
         // A switch that was interrupted ends first.
         super::go(there, Wish::Follow, Way::There)?;
@@ -87,34 +86,6 @@ pub(super) fn run(there: &Sides, wish: Wish) -> Result<()> {
             println!("the move is finished; the old side refuses writes, and does not follow");
         }
         end => return super::say(&back, end, wish),
-    }
-    Ok(())
-}
-
-/// What closes a cluster is a schema change, which loses against clients that write on other nodes.
-pub(super) fn await_quiet(side: &Node) -> Result<()> {
-    if !is_node(side)? {
-        return Ok(());
-    }
-    let clients = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity \
-         WHERE datname = pg_catalog.current_database() AND backend_type = 'client backend' \
-         AND NOT (application_name ~ '^mtm(_|ctl)' AND usesysid IN (SELECT oid FROM pg_catalog.pg_roles WHERE rolsuper))";
-    let begun = Instant::now();
-    for node in side.ask("SELECT id, conninfo FROM mtm.nodes() ORDER BY id", &[])? {
-        let [id, conninfo] = node.as_slice() else { continue };
-        let node = side.clone().at(conninfo);
-        loop {
-            let left =
-                node.one(clients, &[]).with_context(|| format!("could not ask node {id}"))?;
-            if left == "0" {
-                break;
-            }
-            ensure!(
-                begun.elapsed() < QUIET_WITHIN,
-                "{left} client(s) are still connected to node {id}; stop the applications, then run this again"
-            );
-            std::thread::sleep(LOOK);
-        }
     }
     Ok(())
 }

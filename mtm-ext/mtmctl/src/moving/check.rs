@@ -2,9 +2,12 @@
 //!
 //! Each question is a query that returns a sentence for each thing it finds.
 
+use super::dump;
+use super::large_objects::READABLE;
+use super::nodes;
 use super::rows;
 use super::schema;
-use super::sides::{Sides, TABLES, is_node};
+use super::sides::{Sides, TABLES, is_node, is_superuser};
 use super::trust;
 use crate::sql::Node;
 use anyhow::{Context, Result, ensure};
@@ -34,8 +37,13 @@ const OLD: &[(Weight, &str)] = &[
     ),
     (
         Stops,
-        "SELECT 'the old side is a node of a cluster; so far only ordinary servers can be moved like this: dump and load it' \
-         FROM pg_extension WHERE extname = 'multimaster'",
+        "SELECT 'the old side is a cluster: --from must name a superuser' \
+         FROM pg_extension WHERE extname = 'multimaster' AND current_setting('is_superuser') = 'off'",
+    ),
+    (
+        Stops,
+        "SELECT 'leave application_name = mtm_admin out of --from: what it writes stays on one node' \
+         WHERE current_setting('application_name') = 'mtm_admin'",
     ),
     (Stops, "SELECT 'the old side is a standby; name its primary' WHERE pg_is_in_recovery()"),
     (
@@ -61,9 +69,19 @@ const OLD: &[(Weight, &str)] = &[
          WHERE NOT has_sequence_privilege(seqrelid, 'SELECT')",
     ),
     (
+        Note,
+        "SELECT format('%s large objects: after the switch the old side does not refuse a transaction that writes \
+           nothing else; stop such writers before', count(*)) FROM pg_largeobject_metadata HAVING count(*) > 0",
+    ),
+    (
         Stays,
-        "SELECT format('%s large objects; copy them into columns of type bytea', count(*)) \
-         FROM pg_largeobject_metadata HAVING count(*) > 0",
+        "SELECT format('the rows that other nodes have in the local table %s', objoid::regclass) FROM pg_seclabel \
+         WHERE provider = 'multimaster' AND label = 'local' AND classoid = 'pg_class'::regclass",
+    ),
+    (
+        Stays,
+        "SELECT 'the rows that other nodes have in tables without a primary key' \
+         WHERE current_setting('multimaster.ignore_tables_without_pk', true) = 'on'",
     ),
     (
         Stays,
@@ -95,7 +113,8 @@ const OLD: &[(Weight, &str)] = &[
         Note,
         "SELECT format('replication slot %I stays: after the switch its reader (%s) begins anew on the new side', \
            slot_name, plugin) FROM pg_replication_slots \
-         WHERE database = current_database() AND slot_name NOT LIKE 'mtm\\_move\\_%' AND slot_name !~ '^pg_[0-9]+_sync_'",
+         WHERE database = current_database() AND plugin <> 'multimaster' \
+         AND slot_name NOT LIKE 'mtm\\_move\\_%' AND slot_name !~ '^pg_[0-9]+_sync_'",
     ),
     (
         Note,
@@ -144,6 +163,7 @@ pub(super) fn run(sides: &Sides, leave_behind: bool) -> Result<()> {
         found.extend(ask(&sides.new, question)?.into_iter().map(|text| (*weight, text)));
     }
     found.extend(about_tables(sides)?);
+    found.extend(about_nodes(sides)?);
     found.extend(about_both(sides)?.into_iter().map(|text| (Stops, text)));
     let code = trust::brought(&mut sides.old.session()?, &sides.new);
     found
@@ -177,7 +197,7 @@ fn ask(side: &Node, question: &str) -> Result<Vec<String>> {
     Ok(rows.context("could not look at both sides")?.into_iter().flatten().collect())
 }
 
-/// Tables that need something, or more rights than the user has.
+/// Tables and large objects that need something, or more rights than the user has.
 fn about_tables(sides: &Sides) -> Result<Vec<(Weight, String)>> {
     let keyless = rows::keyless();
     let questions = [
@@ -212,6 +232,13 @@ fn about_tables(sides: &Sides) -> Result<Vec<(Weight, String)>> {
             ),
         ),
         (
+            Stays,
+            format!(
+                "SELECT format('%s large objects that the role of --from may not read', count(*)) \
+                 FROM pg_largeobject_metadata AS m WHERE NOT {READABLE} HAVING count(*) > 0"
+            ),
+        ),
+        (
             Note,
             format!(
                 "SELECT format('table %s has no primary key: until the move ends the old side logs whole rows of it \
@@ -229,6 +256,28 @@ fn about_tables(sides: &Sides) -> Result<Vec<(Weight, String)>> {
     let mut found = Vec::new();
     for (weight, question) in questions {
         found.extend(ask(&sides.old, &question)?.into_iter().map(|text| (weight, text)));
+    }
+    Ok(found)
+}
+
+/// What else an old side that is a cluster has.
+fn about_nodes(sides: &Sides) -> Result<Vec<(Weight, String)>> {
+    if !is_node(&sides.old)? || !is_superuser(&sides.old)? {
+        return Ok(Vec::new());
+    }
+    let misplaced =
+        |name| (Stops, format!("{name} is in the extension's schema: give it another one"));
+    let mut found: Vec<_> =
+        ask(&sides.old, schema::MISPLACED)?.into_iter().map(misplaced).collect();
+    let own = "SELECT format('%s large objects that only node %s has', count(*), (SELECT my_node_id FROM mtm.status())) \
+         FROM pg_seclabel WHERE provider = 'multimaster' AND classoid = 'pg_largeobject'::regclass HAVING count(*) > 0";
+    match nodes::all_others(&sides.old) {
+        Ok(others) => {
+            for node in others {
+                found.extend(ask(&node, own)?.into_iter().map(|text| (Stays, text)));
+            }
+        }
+        Err(error) => found.push((Stops, format!("{error:#}"))),
     }
     Ok(found)
 }
@@ -253,12 +302,15 @@ fn about_both(sides: &Sides) -> Result<Vec<String>> {
     if new < old {
         found.push(format!("the new side has an older PostgreSQL: {new}, not {old}"));
     }
-    if let Err(error) = schema::programs(&sides.programs, new) {
+    if let Err(error) = dump::programs(&sides.programs, new) {
         found.push(format!("{error:#}"));
     }
     let there = ask(&sides.new, "SELECT name FROM pg_available_extensions")?;
     let there: BTreeSet<_> = there.into_iter().collect();
-    let needed = ask(&sides.old, "SELECT extname FROM pg_extension ORDER BY 1")?;
+    let needed = ask(
+        &sides.old,
+        "SELECT extname FROM pg_extension WHERE extname <> 'multimaster' ORDER BY 1",
+    )?;
     let missing = needed.into_iter().filter(|name| !there.contains(name));
     found.extend(
         missing.map(|name| format!("install the extension {name} on the new side's servers")),
@@ -268,6 +320,10 @@ fn about_both(sides: &Sides) -> Result<Vec<String>> {
     if !tables.is_empty() {
         found.push(format!("the new side is not empty: it has {}, for example", tables.join(", ")));
     }
+    // The switch would drop them.
+    let objects = "SELECT format('the new side is not empty: it has %s large objects', count(*)) \
+         FROM pg_largeobject_metadata HAVING count(*) > 0";
+    found.extend(ask(&sides.new, objects)?);
     if is_node(&sides.new)? {
         let status = sides.new.one("SELECT status FROM mtm.status()", &[])?;
         if status != "online" {

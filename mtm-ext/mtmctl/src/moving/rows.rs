@@ -1,5 +1,6 @@
 //! Rows, by PostgreSQL's logical replication: the old side publishes, the new one subscribes.
 
+use super::gate;
 use super::sides::{FOREIGN, Sides, TABLES};
 use super::steps::Facts;
 use crate::progress::Step;
@@ -93,7 +94,10 @@ pub(super) fn unpublish(sides: &Sides, facts: Facts) -> Result<()> {
         Facts { returns: true, .. } => "",
         // Who refuses writes goes on doing so.
         Facts { closed: true, .. } => "DROP TABLE mtm_move.moment;",
-        Facts { .. } => "DROP SCHEMA mtm_move CASCADE;",
+        Facts { .. } => {
+            gate::take_down(&sides.old)?;
+            "DROP SCHEMA mtm_move CASCADE;"
+        }
     };
     let sql = format!("{BEGIN} {RESTORE} {rest} COMMIT;");
     sides
@@ -146,6 +150,9 @@ pub(super) fn refuses(side: &Node) -> Result<bool> {
 pub(super) fn forget(sides: &Sides, closed: bool) -> Result<()> {
     // A side that refuses writes takes them again only when the other one refuses them.
     let stays = !closed && refuses(&sides.new)?;
+    if !stays {
+        gate::take_down(&sides.new)?;
+    }
     let what = if stays { "DROP TABLE mtm_move.moment" } else { "DROP SCHEMA mtm_move CASCADE" };
     let sql = format!("DROP PUBLICATION IF EXISTS mtm_move; {what}");
     sides.new.ask(&sql, &[]).map(drop).context("the new side still has the schema mtm_move")

@@ -1,15 +1,14 @@
 //! Roles and definitions: brought by the new side's `pg_dump`, and compared ever after.
 
-use super::names;
+use super::dump;
 use super::roles;
-use super::sides::Sides;
+use super::sides::{Sides, is_node, is_superuser};
 use super::trust;
 use crate::progress::Step;
 use crate::sql::Node;
 use anyhow::{Context, Result, ensure};
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::collections::BTreeSet;
+use std::path::Path;
 
 /// What a run finds on the new side when this has been done.
 const MARK: &str =
@@ -52,34 +51,42 @@ const DEFINITIONS: &str = "WITH own AS ( \
      ) AS all_of_them(line)";
 
 /// What users have in the extension's schema, of which nothing moves.
-const MISPLACED: &str = "SELECT format('mtm.%I', c.relname) \
+pub(super) const MISPLACED: &str = "SELECT format('mtm.%I', c.relname) \
      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace \
      WHERE n.nspname = 'mtm' AND c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND NOT EXISTS ( \
        SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e') \
      ORDER BY 1";
 
+/// Those of the extension mean nothing to an ordinary server, which refuses them.
+const OTHER_LABELS: &str =
+    "SELECT EXISTS (SELECT FROM pg_seclabel WHERE provider <> 'multimaster')";
+
 /// Brings roles and schema in one transaction.
 pub(super) fn load(sides: &Sides) -> Result<()> {
     let step = Step::begin("bringing roles and schema");
-    let major = major(&sides.new)?;
-    let programs = programs(&sides.programs, major)?;
-    let program = |name: &str| {
-        let mut command = Command::new(programs.join(name));
-        sides.old.connect(&mut command);
-        command.args(["--no-password", "--encoding=UTF8"]);
-        command
-    };
-    let is_superuser = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user";
+    let (old, new) = (major(&sides.old)?, major(&sides.new)?);
+    if let Err(error) = load_with(sides, &dump::programs(&sides.programs, new)?) {
+        // A pg_dump that was released before the old server passes on what only that one understands.
+        let own = dump::programs(&sides.programs, old).ok().filter(|_| old != new);
+        let Some(own) = own else { return Err(error) };
+        load_with(sides, &own).with_context(|| format!("{error:#}\nand with pg_dump {old}"))?;
+    }
+    step.end();
+    Ok(())
+}
+
+fn load_with(sides: &Sides, programs: &Path) -> Result<()> {
+    let program = |name: &str| dump::program(programs, name, &sides.old);
     let mut all = program("pg_dumpall");
     // What is said about roles may have lines of its own that look like statements.
     all.args(["--no-comments", "--no-security-labels"]);
     all.arg("--roles-only").arg("-l").arg(sides.old.one("SELECT current_database()", &[])?);
-    if sides.old.one(is_superuser, &[])? != "t" {
+    if !is_superuser(&sides.old)? {
         all.arg("--no-role-passwords");
     }
     let known = "SELECT pg_catalog.quote_ident(rolname) FROM pg_catalog.pg_roles";
     let known: Vec<_> = sides.new.ask(known, &[])?.into_iter().flatten().collect();
-    let roles = roles::missing(&output(all)?, &known)?;
+    let roles = roles::missing(&dump::text(all, &[])?, &known)?;
     let mut dump = program("pg_dump");
     dump.args(["--schema-only", "--no-publications", "--no-subscriptions", "--no-tablespaces"]);
     dump.arg("--exclude-schema=mtm_move");
@@ -91,53 +98,21 @@ pub(super) fn load(sides: &Sides) -> Result<()> {
         trust::refuse(&trust::brought(&mut looks, &sides.new)?)?;
     }
     dump.arg("--snapshot").arg(snapshot.concat().concat());
-    let dump = output(dump)?;
+    let dump = if is_node(&sides.old)? {
+        if !is_node(&sides.new)? && looks.ask(OTHER_LABELS)? == [["f"]] {
+            dump.arg("--no-security-labels");
+        }
+        dump::without_extension(programs, dump)?
+    } else {
+        dump::text(dump, &[])?
+    };
     drop(looks);
     let all = format!("BEGIN;\n{roles}\n{dump}\n{MARK}\nCOMMIT;\n");
     sides
         .new
         .ask(&all, &[])
         .context("the new side does not take the schema, and has nothing of it")?;
-    step.end();
     Ok(())
-}
-
-/// Statements that set the sequences as they are on the old side, a cluster: only `pg_dump` hears how far all
-/// nodes together have used them.
-pub(super) fn sequences(sides: &Sides) -> Result<Vec<String>> {
-    let names = "SELECT pg_catalog.format('%I.%I', schemaname, sequencename) \
-         FROM pg_catalog.pg_sequences WHERE schemaname <> 'mtm'";
-    let names = sides.old.ask(names, &[])?;
-    if names.is_empty() {
-        return Ok(Vec::new());
-    }
-    let programs = programs(&sides.programs, major(&sides.old)?)?;
-    let mut dump = Command::new(programs.join("pg_dump"));
-    sides.old.connect(&mut dump);
-    dump.env("PGAPPNAME", "pg_dump").args(["--no-password", "--encoding=UTF8", "--data-only"]);
-    let names = names.concat();
-    for name in &names {
-        dump.arg("-t").arg(names::checked(name)?);
-    }
-    let dump = output(dump)?;
-    let positions: BTreeMap<_, _> = dump.lines().filter_map(position).collect();
-    let set = |name: &String| {
-        let name = name.replace('\'', "''");
-        let (value, called) = positions
-            .get(name.as_str())
-            .with_context(|| format!("{name} is no sequence any more"))?;
-        Ok(format!("SELECT pg_catalog.setval('{name}', {value}, {called})"))
-    };
-    names.iter().map(set).collect()
-}
-
-/// What a line of a dump says of a sequence. The line itself is not passed on: it may be a row of a table that has
-/// got the sequence's name meanwhile.
-fn position(line: &str) -> Option<(&str, (i64, bool))> {
-    let rest = line.strip_prefix("SELECT pg_catalog.setval('")?.strip_suffix(");")?;
-    let (name, rest) = rest.rsplit_once("', ")?;
-    let (value, called) = rest.split_once(", ")?;
-    Some((name, (value.parse().ok()?, called.parse().ok()?)))
 }
 
 /// Says what only one side has.
@@ -180,37 +155,6 @@ pub(super) fn major(side: &Node) -> Result<u32> {
     side.one(number, &[])?.parse().context("unexpected answer")
 }
 
-/// Where the programs of the new side's major version are: others write what it does not understand.
-///
-/// # Errors
-/// When they are not installed.
-pub(super) fn programs(given: &Path, major: u32) -> Result<PathBuf> {
-    let debian = Path::new("/usr/lib/postgresql").join(major.to_string()).join("bin");
-    let fits = |place: &PathBuf| {
-        let said = Command::new(place.join("pg_dump")).arg("--version").output();
-        said.is_ok_and(|said| version(&String::from_utf8_lossy(&said.stdout)) == Some(major))
-    };
-    [given.to_owned(), debian].into_iter().find(fits).with_context(|| {
-        format!("pg_dump of PostgreSQL {major} is needed here; say where it is with --programs")
-    })
-}
-
-/// The major version in `pg_dump (PostgreSQL) 15.20 (Debian 15.20-0+deb12u1)`.
-fn version(said: &str) -> Option<u32> {
-    let number = said.split_whitespace().nth(2)?;
-    number.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
-}
-
-/// What a program writes.
-fn output(mut command: Command) -> Result<String> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    let output = command.stdin(Stdio::null()).output();
-    let output = output.with_context(|| format!("could not run \"{program}\""))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}", said.trim_end());
-    String::from_utf8(output.stdout).with_context(|| format!("{program} wrote no UTF-8"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -221,12 +165,5 @@ mod tests {
         let found = differences(&set(&["a", "b"]), &set(&["b", "c"]));
         assert_eq!(found, ["only on the old side: a", "only on the new side: c"]);
         assert!(differences(&set(&["a"]), &set(&["a"])).is_empty());
-    }
-
-    #[test]
-    fn versions_are_read() {
-        assert_eq!(version("pg_dump (PostgreSQL) 15.20 (Debian 15.20-0+deb12u1)\n"), Some(15));
-        assert_eq!(version("pg_dump (PostgreSQL) 19beta1"), Some(19));
-        assert_eq!(version(""), None);
     }
 }

@@ -164,6 +164,12 @@ pub(super) fn is_node(side: &Node) -> Result<bool> {
     side.has_extension()
 }
 
+/// Whether a side is asked as a superuser.
+pub(super) fn is_superuser(side: &Node) -> Result<bool> {
+    Ok(side.one("SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user", &[])?
+        == "t")
+}
+
 /// The answers in the first row.
 fn answers<const N: usize>(rows: &[Vec<String>]) -> [bool; N] {
     let field = |i: usize| rows.first().and_then(|row| row.get(i));
@@ -171,7 +177,7 @@ fn answers<const N: usize>(rows: &[Vec<String>]) -> [bool; N] {
 }
 
 /// A server that is cut off is given up within seconds. What the user says about that counts.
-fn impatient(conninfo: &str) -> String {
+pub(super) fn impatient(conninfo: &str) -> String {
     if conninfo.contains("://") || !conninfo.contains('=') {
         return conninfo.to_owned();
     }

@@ -2,14 +2,18 @@
 
 use super::back;
 use super::compare::{self, ARRIVES_WITHIN};
-use super::hold::{AT_ONCE, Hold};
+use super::gate;
+use super::hold::Hold;
+use super::large_objects::Copier;
 use super::names;
+use super::nodes;
 use super::rows::{self, Follower};
 use super::schema;
-use super::sides::{Sides, is_node};
+use super::sequences;
+use super::sides::Sides;
 use super::steps::Facts;
 use crate::progress::Step;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 
 /// Who is farther behind than this at first does not make writers wait.
@@ -25,11 +29,6 @@ const EMPTY_VIEWS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relnam
        (SELECT rolsuper FROM pg_catalog.pg_roles WHERE oid = c.relowner) \
      FROM pg_catalog.pg_class AS c JOIN pg_catalog.pg_namespace AS n ON n.oid = c.relnamespace \
      WHERE c.relkind = 'm' AND NOT c.relispopulated ORDER BY c.oid";
-/// A client may have taken a number, and write it on the new side: the next ones begin behind it.
-const SEQUENCES: &str = "SELECT pg_catalog.format('%I.%I', schemaname, sequencename), \
-       CASE WHEN increment_by > 0 THEN least(max_value, last_value + 100::numeric * increment_by) \
-       ELSE greatest(min_value, last_value + 100::numeric * increment_by) END \
-     FROM pg_catalog.pg_sequences WHERE last_value IS NOT NULL AND schemaname <> 'mtm'";
 
 /// Which way the database goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,9 +43,9 @@ pub(super) enum Way {
 
 /// Compares everything, then closes the old side. Until that the old side goes on whatever happens.
 pub(super) fn run(sides: &Sides, facts: Facts, way: Way) -> Result<()> {
-    if way == Way::Back {
-        back::await_quiet(&sides.old)?;
-    } else {
+    nodes::all_others(&sides.old).context(GOES_ON)?;
+    gate::put_up(&sides.old).context(GOES_ON)?;
+    if way != Way::Back {
         compare_all(sides)?;
     }
     if way == Way::AndBack {
@@ -78,12 +77,16 @@ fn compare_all(sides: &Sides) -> Result<()> {
 
 fn close(sides: &Sides, way: Way) -> Result<()> {
     let mut follower = Follower::open(sides)?;
+    let mut objects = Copier::begin(sides).context(GOES_ON)?;
+    sequences::set_unused(sides, &mut follower.new).context(GOES_ON)?;
     catch_up(&mut follower)?;
-    let of_cluster = is_node(&sides.old)?;
+    objects.bring_changes().context(GOES_ON)?;
 
     let mut hold = Hold::begin(&sides.old)?;
     let arrived = follower.catch_up(ARRIVES_WITHIN)?;
     ensure!(arrived.is_some(), "the other side is too far behind; {GOES_ON}. Run this again");
+    // The servers end the hold if all this takes too long.
+    objects.bring_changes().context(GOES_ON)?;
     // Whoever changes the schema from here on waits, or changes what nobody will use.
     schema::compare(sides).context(GOES_ON)?;
     let count = format!("SELECT pg_catalog.count(*) FROM {}", rows::unpublished());
@@ -92,14 +95,7 @@ fn close(sides: &Sides, way: Way) -> Result<()> {
         new_tables.iter().flatten().eq(["0"]),
         "a table was created meanwhile; {GOES_ON}. Run this again"
     );
-    let sequences: Vec<_> = if of_cluster {
-        schema::sequences(sides).context(GOES_ON)?
-    } else {
-        let rows = hold.session.ask(SEQUENCES).context(GOES_ON)?;
-        rows.iter().map(|row| set(row)).collect::<Result<Vec<_>>>().context(GOES_ON)?
-    };
-    let all = format!("BEGIN; {}; COMMIT", sequences.join(AT_ONCE));
-    follower.new.ask(&all).context("sequences could not be set").context(GOES_ON)?;
+    sequences::set_used(&mut hold, &mut follower.new).context(GOES_ON)?;
     if way == Way::AndBack {
         back::begin_here(&mut hold, &mut follower.new).context(GOES_ON)?;
     }
@@ -110,13 +106,6 @@ fn close(sides: &Sides, way: Way) -> Result<()> {
         stood.as_secs_f64()
     );
     Ok(())
-}
-
-/// The statement that sets a sequence, from its name and its value.
-fn set(row: &[String]) -> Result<String> {
-    let [name, value] = row else { bail!("unexpected answer") };
-    let (name, value) = (names::checked(name)?.replace('\'', "''"), value.parse::<i64>()?);
-    Ok(format!("SELECT pg_catalog.setval('{name}', {value})"))
 }
 
 /// Comes so near that writers need not wait for long.

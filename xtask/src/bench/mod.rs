@@ -8,6 +8,7 @@ pub mod cost;
 mod details;
 mod large;
 pub mod load;
+mod moving;
 pub mod plot;
 mod rejoin;
 pub mod report;
@@ -42,7 +43,7 @@ pub struct Options {
     pub scale: u32,
     /// Only workloads whose name contains this (upd-1, tx3-16, hot, disjoint ...), or `rejoin`: how
     /// fast a node takes over what it missed, or `large`: a million rows in one transaction, or
-    /// `schema`: `pg_restore` of many tables.
+    /// `schema`: `pg_restore` of many tables, or `move`: `mtmctl move` into the cluster.
     #[arg(long)]
     pub only: Option<String>,
     /// With `--only rejoin`: transactions per second that go on while the node comes back, after it
@@ -52,6 +53,9 @@ pub struct Options {
     /// With `--only schema`: how many tables.
     #[arg(long, default_value_t = 700)]
     pub tables: u32,
+    /// With `--only move`: how many rows, in one move after the other.
+    #[arg(long, value_delimiter = ',', default_values_t = [1_000_000, 10_000_000], value_parser = clap::value_parser!(u32).range(1..))]
+    pub rows: Vec<u32>,
     /// As on machines of their own: each flush of a disk takes 1 ms more, and so does the way from one
     /// server to another.
     #[arg(long)]
@@ -151,6 +155,9 @@ pub fn run(options: &Options) -> Result<()> {
     }
     if schema::is_wanted(options) {
         return schema::run(options, &dir);
+    }
+    if moving::is_wanted(options) {
+        return moving::run(options, &dir);
     }
     let runs = plan(options);
     if runs.is_empty() {

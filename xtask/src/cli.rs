@@ -118,6 +118,9 @@ struct Up {
     /// How to compile the extension (default: `MTM_PROFILE`, else release).
     #[arg(long, value_enum)]
     profile: Option<Profile>,
+    /// One ordinary server instead, for checks that need one of another version.
+    #[arg(long, hide = true, conflicts_with = "nodes")]
+    plain: bool,
 }
 
 /// Reads `name=value`.
@@ -217,8 +220,8 @@ fn start(up: Up, dir: PathBuf) -> Result<()> {
         cluster
     } else {
         let set = room_to_join(up.nodes).into_iter().chain(up.set).collect();
-        let (kind, nodes, port) = (Kind::Multimaster, up.nodes, up.port);
-        Cluster::create(&Order { kind, nodes, dir, port, set, profile })?
+        let (kind, nodes) = if up.plain { (Kind::Plain, 1) } else { (Kind::Multimaster, up.nodes) };
+        Cluster::create(&Order { kind, nodes, dir, port: up.port, set, profile })?
     };
     print_lines(&cluster);
     Ok(())

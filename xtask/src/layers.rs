@@ -27,7 +27,7 @@ pub enum Layer {
     Tla,
     /// Three real servers.
     Cluster,
-    /// Those of the cluster checks that move a database into a cluster.
+    /// Those of the cluster checks that move a database between servers, clusters and major versions.
     Move,
     /// Three real servers, their faults, and clients whose histories are checked.
     Torture,

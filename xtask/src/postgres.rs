@@ -14,6 +14,19 @@ pub fn directory() -> PathBuf {
     if major() == USUAL || is_complete(&systems) { systems } else { below(&own()) }
 }
 
+/// The same for any major version.
+///
+/// # Errors
+/// As [`default_directory`].
+pub fn directory_of(major: u32) -> Result<PathBuf> {
+    let place = format!("usr/lib/postgresql/{major}");
+    let systems = Path::new("/").join(&place);
+    if is_complete(&systems) {
+        return Ok(systems);
+    }
+    Ok(default_directory(&format!("postgresql-{major}"))?.join(place))
+}
+
 /// The directory that a server of our own takes for `/`.
 #[must_use]
 pub fn own_root() -> Option<PathBuf> {

@@ -52,8 +52,11 @@ pub(crate) mod load;
 mod local;
 mod maintenance;
 mod monitoring;
+mod move_faults;
+mod mover;
 mod moves;
 mod moving_in;
+mod moving_out;
 mod mtmctl;
 mod mtmctl_rights;
 mod names_of_nodes;
@@ -66,6 +69,7 @@ mod objects;
 mod older_state;
 mod on_the_side;
 mod one_node;
+mod other_version;
 mod over_time;
 mod owners;
 mod partition;
@@ -91,12 +95,14 @@ mod schemas_of_others;
 mod sequences;
 mod settings;
 mod shares;
+mod shop;
 mod standby;
 mod standstill;
 mod stream;
 mod stream_order;
 mod stream_reader;
 mod tables;
+mod tripwire;
 mod twophase;
 mod unlogged;
 mod upgrade;
@@ -144,7 +150,8 @@ impl Check {
 }
 
 /// These take minutes each: they run for who names them.
-const ON_DEMAND: &[&[Check]] = &[moves::CHECKS, endurance::CHECKS, upgrade::ON_DEMAND];
+const ON_DEMAND: &[&[Check]] =
+    &[moves::CHECKS, move_faults::CHECKS, endurance::CHECKS, upgrade::ON_DEMAND];
 
 const GROUPS: &[&[Check]] = &[
     commit::CHECKS,
@@ -215,6 +222,7 @@ const GROUPS: &[&[Check]] = &[
     leaving::CHECKS,
     mtmctl::CHECKS,
     mtmctl_rights::CHECKS,
+    moving_out::CHECKS,
     failing::CHECKS,
     older_state::CHECKS,
     backups::CHECKS,

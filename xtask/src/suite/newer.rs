@@ -4,12 +4,11 @@
 use super::arena::Arena;
 use super::checks;
 use super::failover::all_online;
-use crate::cluster::Cluster;
-use crate::host::{USUAL, client, major, this_program};
+use super::other_version::OtherVersion;
+use crate::cluster::Kind;
+use crate::host::{USUAL, client, major};
 use crate::server::{DATABASE, succeed};
 use anyhow::{Result, ensure};
-use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 checks!("newer":
@@ -398,41 +397,12 @@ fn constraints_not_enforced(a: &Arena) -> Result<()> {
     Ok(())
 }
 
-/// A cluster of the usual version, in this directory. Processes of their own start and end it: one process
-/// works with one version.
-struct Older(PathBuf);
-
-impl Older {
-    fn start(a: &Arena) -> Result<Self> {
-        let older = Self(a.cluster.dir.with_extension("older"));
-        if older.0.exists() {
-            older.run(&["down", "--destroy"])?;
-        }
-        let port = a.cluster.free_ports(3)?.to_string();
-        let profile = a.profile.word();
-        older.run(&["up", "--port", &port, "--profile", profile, "--set", "fsync=off"])?;
-        Ok(older)
-    }
-
-    fn run(&self, verb: &[&str]) -> Result<()> {
-        let mut command = Command::new(this_program()?);
-        command.args(["--pg", &USUAL.to_string(), "cluster", "--dir"]).arg(&self.0).args(verb);
-        succeed(command, "a cluster of the older version")
-    }
-}
-
-impl Drop for Older {
-    fn drop(&mut self) {
-        let _ = self.run(&["down", "--destroy"]);
-    }
-}
-
-/// The manual's way to the next major version: the older cluster's dump goes into a new cluster.
+/// The older cluster's dump goes into a new cluster.
 fn loaded_from_an_older_version(a: &Arena) -> Result<()> {
     if major() == USUAL {
         return Ok(());
     }
-    let older = Older::start(a)?;
-    let old = Arena::new(Cluster::read(&older.0)?);
+    let older = OtherVersion::start(a, "older", USUAL, Kind::Multimaster)?;
+    let old = Arena::new(older.cluster()?);
     super::backups::in_own_cluster(a, "newer", |new| super::backups::moved(&old, new))
 }

@@ -1,0 +1,202 @@
+//! `mtmctl move` is killed, or loses the network, at each of its steps. Clients go on, and so does the next run.
+
+use super::arena::Arena;
+use super::mover::{Mover, empty, is_closed, nothing_left, outcome, shop};
+use super::shop::{Clients, under_load};
+use super::tripwire::Tripwire;
+use super::{checks, compare};
+use crate::cluster::{Cluster, Kind};
+use crate::wait::until;
+use Fault::{Cut, Killed};
+use anyhow::{Context, Result, bail, ensure};
+use std::process::Child;
+use std::time::Duration;
+
+checks!("move":
+    interrupted_on_the_way_in,
+    interrupted_on_the_way_out,
+    a_writer_that_slips_through_is_not_lost,
+);
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    /// The command ends at once, and so do its connections.
+    Killed,
+    /// Nothing arrives, also between the servers, and nobody is told until clients have gone on.
+    Cut,
+}
+
+/// What happens when these words were sent to a server, one after the other.
+type Moment = (Fault, &'static [&'static str]);
+
+const CLOSES: &str = "CREATE FUNCTION mtm_move.refuse";
+const MAKES_GATE: &str = "TRIGGER mtm_moved";
+
+/// Until the last of these the old side takes writes.
+const BEFORE: &[Moment] = &[
+    (Killed, &["CREATE TABLE shop.sale"]),
+    (Cut, &["CREATE TABLE mtm_move.moment", "COMMIT"]),
+    (Killed, &["CREATE PUBLICATION"]),
+    (Killed, &["CREATE PUBLICATION", "COMMIT"]),
+    (Killed, &["CREATE_REPLICATION_SLOT"]),
+    (Cut, &["COPY shop."]),
+    (Killed, &["LOCK TABLE mtm_move.identity"]),
+    (Cut, &["LOCK TABLE mtm_move.identity"]),
+    (Killed, &["mtm_digest"]),
+    (Killed, &["create_slot = false"]),
+    (Cut, &["pg_create_logical_replication_slot"]),
+    (Killed, &["lo_put"]),
+    (Killed, &["pg_replication_origin_advance"]),
+    (Cut, &[CLOSES]),
+];
+/// From the first of these on the new side does.
+const AFTER: &[Moment] = &[
+    (Cut, &[CLOSES, "COMMIT"]),
+    (Killed, &["mtm_move DISABLE"]),
+    (Killed, &["pg_drop_replication_slot"]),
+    (Killed, &["DROP PUBLICATION"]),
+    (Killed, &["mtm_move ENABLE"]),
+];
+/// On the way back: the new side takes writes, then neither does.
+const BACK: &[Moment] = &[(Killed, &["LOCK TABLE mtm_move.identity"]), (Cut, &[CLOSES])];
+const BETWEEN: &[Moment] = &[
+    (Killed, &[CLOSES, "COMMIT"]),
+    (Killed, &["mtm_move DISABLE"]),
+    (Killed, &["DROP PUBLICATION"]),
+];
+
+/// A move through ways that can be cut.
+struct Fragile {
+    mover: Mover,
+    wire: Tripwire,
+}
+
+impl Fragile {
+    fn new(a: &Arena, old: &Cluster, new: &Cluster) -> Result<Self> {
+        let mut wire = Tripwire::default();
+        let (from, to) = (wire.before(old)?, wire.before(new)?);
+        Ok(Self { mover: Mover { from, to, ..Mover::new(a, old, new)? }, wire })
+    }
+
+    /// Runs the command up to these words. It may end before if it meets what an earlier run has left, or gives way to
+    /// writers: then it is run again, as it says.
+    fn up_to(&self, words: &[&'static str], more: &[&str]) -> Result<Child> {
+        let mut said = String::new();
+        for _ in 0..3 {
+            self.wire.await_words(words);
+            let mut command = self.mover.start(more)?;
+            let came = until("the command comes so far", PATIENCE, || {
+                Ok((self.wire.is_tripped() || command.try_wait()?.is_some()).then_some(()))
+            });
+            if self.wire.is_tripped() {
+                return Ok(command);
+            }
+            command.kill()?;
+            said = outcome(command)?.1;
+            came.with_context(|| format!("{words:?}: {said}"))?;
+            super::note(format!("before {words:?}: {}", said.lines().last().unwrap_or_default()));
+        }
+        bail!("the command never says {words:?}:\n{said}")
+    }
+
+    /// After each fault, and while the network is cut, `works` must hold.
+    fn suffer(
+        &self,
+        moments: &[Moment],
+        more: &[&str],
+        works: impl Fn() -> Result<()>,
+    ) -> Result<()> {
+        for (fault, words) in moments {
+            let mut command = self.up_to(words, more)?;
+            let meanwhile = match fault {
+                Killed => command.kill().map_err(Into::into),
+                Cut => works(),
+            };
+            self.wire.break_all();
+            let (done, said) = outcome(command)?;
+            self.wire.heal();
+            meanwhile.and_then(|()| works()).with_context(|| format!("{fault:?} at {words:?}"))?;
+            ensure!(!done, "{fault:?} at {words:?}, and yet:\n{said}");
+        }
+        Ok(())
+    }
+
+    fn there_and_back(&self, old: &Cluster, clients: &Clients) -> Result<()> {
+        let (switch, back) = (["--switch", "--way-back"], ["--back"]);
+        let of_cluster = old.kind == Kind::Multimaster;
+        let gate: &[Moment] = &[(Killed, &[MAKES_GATE])];
+        let (copying, switching) = BEFORE.split_at(6);
+        for moments in [copying, if of_cluster { gate } else { &[] }, switching] {
+            self.suffer(moments, &switch, || clients.write_on(0))?;
+        }
+        self.suffer(AFTER, &switch, || clients.write_on(1))?;
+        self.mover.succeeds(&switch, "the old side follows")?;
+        for moments in [if of_cluster { &[] } else { gate }, BACK] {
+            self.suffer(moments, &back, || clients.write_on(1))?;
+        }
+        self.suffer(BETWEEN, &back, || is_closed(old))?;
+        self.suffer(if of_cluster { gate } else { &[] }, &back, || Ok(()))?;
+        self.mover.succeeds(&back, "the old side takes writes again")?;
+        clients.write_on(0)
+    }
+}
+
+fn interrupted(a: &Arena, from: Kind, to: Kind) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (old, new) = (shop(a, "fault-old", from)?, empty(a, "fault-new", to)?);
+    let fragile = Fragile::new(a, &old, &new)?;
+    under_load(&[&old, &new], &old, |clients| fragile.there_and_back(&old, clients))?;
+    is_closed(&new)?;
+    for side in [old, new] {
+        nothing_left(&side)?;
+        if side.kind == Kind::Multimaster {
+            compare::everything(&Arena::new(side.clone()))?;
+        }
+        side.destroy()?;
+    }
+    Ok(())
+}
+
+fn interrupted_on_the_way_in(a: &Arena) -> Result<()> {
+    interrupted(a, Kind::Plain, Kind::Multimaster)
+}
+
+fn interrupted_on_the_way_out(a: &Arena) -> Result<()> {
+    interrupted(a, Kind::Multimaster, Kind::Plain)
+}
+
+/// The session that holds another node's writers is lost at the last moment, and one of them writes. Then he and the
+/// switch do not both succeed. Who gives up after that leaves the cluster as it was.
+fn a_writer_that_slips_through_is_not_lost(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (old, new) = (shop(a, "slip-old", Kind::Multimaster)?, empty(a, "slip-new", Kind::Plain)?);
+    let fragile = Fragile::new(a, &old, &new)?;
+    let command = fragile.up_to(&[CLOSES], &["--switch"])?;
+    let writer = old.session(2)?;
+    writer.run(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'mtmctl'",
+    )?;
+    writer.run("BEGIN; INSERT INTO shop.client(name) VALUES ('slipped through')")?;
+    fragile.wire.heal();
+    let (done, said) = outcome(command)?;
+    ensure!(!done, "the switch has passed an open transaction:\n{said}");
+    writer.run("COMMIT")?;
+    until("the row arrives", PATIENCE, || {
+        Ok((new.session(1)?.one("SELECT count(*) FROM shop.client")? == "20001").then_some(()))
+    })?;
+
+    fragile.mover.succeeds(&["--cancel"], "nothing of the move is left")?;
+    nothing_left(&old)?;
+    let nodes = Arena::new(old.clone());
+    let left = "SELECT count(*), to_regnamespace('mtm_move') IS NULL FROM pg_trigger WHERE tgname = 'mtm_moved'";
+    nodes.expect(left, "0,t")?;
+    compare::everything(&nodes)?;
+    old.destroy()?;
+    new.destroy()
+}

@@ -28,7 +28,7 @@ use std::process::ExitCode;
 enum Command {
     /// Make a new node of the cluster on this machine, or a lost one anew
     Join(join::Options),
-    /// Bring a database from another server into a cluster while it is used
+    /// Bring a database into a cluster, to another one or out of it, while it is used
     Move(moving::Options),
     /// Say which settings servers need to be nodes, and try their connections
     Check(check::Options),

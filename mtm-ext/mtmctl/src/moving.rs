@@ -9,6 +9,7 @@ mod compare;
 mod dump;
 mod gate;
 mod hold;
+mod indexes;
 mod large_objects;
 mod names;
 mod nodes;
@@ -108,7 +109,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
     }
     if facts.loaded && copies {
-        schema::compare(&sides)?;
+        schema::compare(&sides, &indexes::may_come_later(&sides.old)?)?;
     }
     if facts.subscribed && facts.kept && copies {
         rows::add(&sides)?;
@@ -116,6 +117,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let way = if options.way_back { Way::AndBack } else { Way::There };
     let end = go(&sides, wish, way)?;
     if end == End::Follows {
+        indexes::bring(&sides)?;
         large_objects::Copier::begin(&sides)?;
     }
     say(&sides, end, wish)?;

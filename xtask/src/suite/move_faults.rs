@@ -32,16 +32,17 @@ enum Fault {
 type Moment = (Fault, &'static [&'static str]);
 
 const CLOSES: &str = "CREATE FUNCTION mtm_move.refuse";
-const MAKES_GATE: &str = "TRIGGER mtm_moved";
 
-/// Until the last of these the old side takes writes.
-const BEFORE: &[Moment] = &[
+/// The old side takes writes through these two lists.
+const COPYING: &[Moment] = &[
     (Killed, &["CREATE TABLE shop.sale"]),
     (Cut, &["CREATE TABLE mtm_move.moment", "COMMIT"]),
     (Killed, &["CREATE PUBLICATION"]),
     (Killed, &["CREATE PUBLICATION", "COMMIT"]),
     (Killed, &["CREATE_REPLICATION_SLOT"]),
     (Cut, &["COPY shop."]),
+];
+const SWITCHING: &[Moment] = &[
     (Killed, &["LOCK TABLE mtm_move.identity"]),
     (Cut, &["LOCK TABLE mtm_move.identity"]),
     (Killed, &["mtm_digest"]),
@@ -126,9 +127,8 @@ impl Fragile {
     fn there_and_back(&self, old: &Cluster, clients: &Clients) -> Result<()> {
         let (switch, back) = (["--switch", "--way-back"], ["--back"]);
         let of_cluster = old.kind == Kind::Multimaster;
-        let gate: &[Moment] = &[(Killed, &[MAKES_GATE])];
-        let (copying, switching) = BEFORE.split_at(6);
-        for moments in [copying, if of_cluster { gate } else { &[] }, switching] {
+        let gate: &[Moment] = &[(Killed, &["TRIGGER mtm_moved"])];
+        for moments in [COPYING, if of_cluster { gate } else { &[] }, SWITCHING] {
             self.suffer(moments, &switch, || clients.write_on(0))?;
         }
         self.suffer(AFTER, &switch, || clients.write_on(1))?;
@@ -137,7 +137,9 @@ impl Fragile {
             self.suffer(moments, &back, || clients.write_on(1))?;
         }
         self.suffer(BETWEEN, &back, || is_closed(old))?;
-        self.suffer(if of_cluster { gate } else { &[] }, &back, || Ok(()))?;
+        if of_cluster {
+            self.suffer(&[(Killed, &["DROP TRIGGER"])], &back, || Ok(()))?;
+        }
         self.mover.succeeds(&back, "the old side takes writes again")?;
         clients.write_on(0)
     }

@@ -9,6 +9,7 @@ use super::{checks, compare};
 use crate::bench::pgbench_init;
 use crate::cluster::{Cluster, Kind};
 use crate::host::NEWEST;
+use crate::server::DATABASE;
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use std::time::Duration;
 checks!("move":
     in_on_and_out_again,
     both_sides_change_meanwhile,
+    the_old_server_needs_no_superuser,
     whoever_gives_up_leaves_nothing_behind,
     the_old_side_follows_until_it_is_not_needed,
 );
@@ -30,6 +32,7 @@ fn in_on_and_out_again(a: &Arena) -> Result<()> {
     }
     let plain = shop(a, "first", Kind::Plain)?;
     pgbench_init(plain.node(1)?, 1, PATIENCE)?;
+    plain.session(1)?.run("CREATE INDEX of_branches ON pgbench_accounts (bid)")?;
     let cluster = empty(a, "second", Kind::Multimaster)?;
     let newest = OtherVersion::start(a, "third", NEWEST, Kind::Multimaster)?;
     let newest_plain = OtherVersion::start(a, "fourth", NEWEST, Kind::Plain)?;
@@ -41,7 +44,7 @@ fn in_on_and_out_again(a: &Arena) -> Result<()> {
                 mover.programs = crate::postgres::directory_of(NEWEST)?.join("bin");
             }
             mover.succeeds(&["--check"], "of rows in 10 tables")?;
-            mover.succeeds(&[], "follows")?;
+            mover.succeeds(&[], "building index of_branches")?;
             mover.succeeds(&["--switch"], "the database has moved")?;
             clients.write_on(new)?;
             is_closed(sides[new - 1])?;
@@ -82,7 +85,7 @@ fn changes(mover: &Mover, old: &Cluster, new: &Cluster, clients: &Clients) -> Re
     nodes.expect("SELECT length(lo_get(1))", "600000")?;
 
     old.run("ALTER TABLE shop.client ADD mail text; CREATE TABLE shop.later(id int PRIMARY KEY)")?;
-    old.run("INSERT INTO shop.later VALUES (1)")?;
+    old.run("INSERT INTO shop.later VALUES (1); CREATE INDEX by_mail ON shop.client (mail)")?;
     mover.is_refused(&["--switch"], "only on the old side: column mail text of shop.client")?;
     new.run("ALTER TABLE shop.client ADD mail text; CREATE TABLE shop.later(id int PRIMARY KEY)")?;
     old.run(
@@ -90,7 +93,8 @@ fn changes(mover: &Mover, old: &Cluster, new: &Cluster, clients: &Clients) -> Re
          GRANT UPDATE ON LARGE OBJECT 4 TO PUBLIC",
     )?;
     mover.succeeds(&[], "follows")?;
-    nodes.expect("SELECT count(*) FROM shop.later", "1")?;
+    nodes
+        .expect("SELECT count(*), to_regclass('shop.by_mail') FROM shop.later", "1,shop.by_mail")?;
     let objects = "SELECT oid, md5(lo_get(oid)), lomacl::text ~ '[{,]=w/' FROM pg_largeobject_metadata \
          WHERE oid <= 4 ORDER BY 1";
     nodes.expect(objects, &flat(&old.run(objects)?))?;
@@ -113,6 +117,34 @@ fn changes(mover: &Mover, old: &Cluster, new: &Cluster, clients: &Clients) -> Re
     )?);
     ensure!(left == "0,0,d", "left on the old side: {left}");
     Ok(())
+}
+
+/// As on a managed server. Large objects come along as far as the role may read them.
+fn the_old_server_needs_no_superuser(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let old = empty(a, "managed-old", Kind::Plain)?;
+    let new = empty(a, "managed-new", Kind::Multimaster)?;
+    let session = old.session(1)?;
+    session.run(&format!(
+        "CREATE ROLE tenant LOGIN REPLICATION; ALTER DATABASE {DATABASE} OWNER TO tenant;
+         SELECT lo_from_bytea(1, 'not his'); SET ROLE tenant; SELECT lo_from_bytea(2, 'before');
+         CREATE TABLE note(id int GENERATED ALWAYS AS IDENTITY (START 5) PRIMARY KEY); ALTER TABLE note ALTER id RESTART 70"
+    ))?;
+    let mut mover = Mover::new(a, &old, &new)?;
+    mover.from += " user=tenant";
+    mover.is_refused(&[], "1 large objects that the role of --from may not read")?;
+    mover.succeeds(&["--leave-behind"], "follows")?;
+    session.run("SELECT lo_put(2, 0, 'behind')")?;
+    mover.succeeds(&["--switch"], "the database has moved")?;
+    let objects =
+        "SELECT oid, lomowner::regrole, lo_get(oid) = 'behind' FROM pg_largeobject_metadata";
+    Arena::new(new.clone()).expect(objects, "2,tenant,t")?;
+    let next = new.session(2)?.one("INSERT INTO note DEFAULT VALUES RETURNING id")?;
+    ensure!(next.parse::<u32>()? >= 70, "a sequence that was set to 70 goes on with {next}");
+    old.destroy()?;
+    new.destroy()
 }
 
 /// What is in the way is said before anything is changed; `--cancel` leaves the old side as it was.

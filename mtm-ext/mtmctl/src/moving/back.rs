@@ -77,7 +77,7 @@ pub(super) fn run(there: &Sides, wish: Wish) -> Result<()> {
             facts.subscribed,
             "there is no way back: --switch was run without --way-back, or --finish has closed it"
         );
-        schema::compare(&back)?;
+        schema::compare(&back, &[])?;
         rows::add(&back)?;
     }
     match super::go(&back, wish, Way::Back)? {

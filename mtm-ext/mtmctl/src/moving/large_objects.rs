@@ -2,10 +2,11 @@
 //! is brought while they wait.
 
 use super::hold::AT_ONCE;
+use super::names::hex;
 use super::sides::{Sides, is_superuser};
 use crate::progress::Step;
 use crate::sql::Session;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Objects are compared and copied in parts of so many bytes.
@@ -184,12 +185,6 @@ fn numbered(rows: Vec<Vec<String>>) -> Result<BTreeMap<u32, String>> {
 fn changed(before: &BTreeMap<u32, String>, now: &BTreeMap<u32, String>) -> Vec<u32> {
     let all: BTreeSet<_> = before.keys().chain(now.keys()).copied().collect();
     all.into_iter().filter(|number| before.get(number) != now.get(number)).collect()
-}
-
-/// What one side gave and the other one's psql reads.
-fn hex(text: &str) -> Result<&str> {
-    ensure!(text.bytes().all(|byte| byte.is_ascii_hexdigit()), "unexpected answer");
-    Ok(text)
 }
 
 #[cfg(test)]

@@ -13,6 +13,12 @@ pub(super) fn checked(names: &str) -> Result<&str> {
     Ok(names)
 }
 
+/// Text or bytes that travel in hex, unless there is more in it.
+pub(super) fn hex(text: &str) -> Result<&str> {
+    ensure!(text.bytes().all(|byte| byte.is_ascii_hexdigit()), "unexpected answer");
+    Ok(text)
+}
+
 /// Whether all quotes end in this line, and what is outside of them is `plain`.
 pub(super) fn is_whole(line: &str, plain: impl Fn(char) -> bool) -> bool {
     let mut quote = None;

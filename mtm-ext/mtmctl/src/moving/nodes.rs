@@ -12,6 +12,7 @@ fn others(side: &Node) -> Result<Vec<(String, Node)>> {
         return Ok(Vec::new());
     }
     let node = |row: Vec<String>| match row.as_slice() {
+        [_, conninfo] if conninfo.is_empty() => bail!("only a superuser can move a cluster"),
         [id, conninfo] => Ok((id.clone(), side.clone().at(&impatient(conninfo)))),
         _ => bail!("unexpected answer"),
     };

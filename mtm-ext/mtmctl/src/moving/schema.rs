@@ -1,6 +1,7 @@
 //! Roles and definitions: brought by the new side's `pg_dump`, and compared ever after.
 
 use super::dump;
+use super::indexes;
 use super::roles;
 use super::sides::{Sides, is_node, is_superuser};
 use super::trust;
@@ -106,8 +107,9 @@ fn load_with(sides: &Sides, programs: &Path) -> Result<()> {
     } else {
         dump::text(dump, &[])?
     };
+    let later = indexes::put_off(&mut looks)?;
     drop(looks);
-    let all = format!("BEGIN;\n{roles}\n{dump}\n{MARK}\nCOMMIT;\n");
+    let all = format!("BEGIN;\n{roles}\n{dump}\n{later}\n{MARK}\nCOMMIT;\n");
     sides
         .new
         .ask(&all, &[])
@@ -115,11 +117,11 @@ fn load_with(sides: &Sides, programs: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Says what only one side has.
+/// Says what only one side has. The new one need not have yet what is `expected`.
 ///
 /// # Errors
 /// When anything differs: rows could not be taken, or would be missing.
-pub(super) fn compare(sides: &Sides) -> Result<()> {
+pub(super) fn compare(sides: &Sides, expected: &[String]) -> Result<()> {
     let of = |side: &Node| -> Result<BTreeSet<String>> {
         let lines = side.ask(DEFINITIONS, &[])?;
         Ok(lines.into_iter().flatten().collect())
@@ -132,7 +134,9 @@ pub(super) fn compare(sides: &Sides) -> Result<()> {
          again: {}",
         misplaced.join(", ")
     );
-    let found = differences(&of(&sides.old)?, &of(&sides.new)?);
+    let (old, mut new) = (of(&sides.old)?, of(&sides.new)?);
+    new.extend(expected.iter().filter(|line| old.contains(*line)).cloned());
+    let found = differences(&old, &new);
     ensure!(
         found.is_empty(),
         "the schema was changed on one side; change the other one in the same way, then run this again. No rows \

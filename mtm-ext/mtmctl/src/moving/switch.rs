@@ -4,6 +4,7 @@ use super::back;
 use super::compare::{self, ARRIVES_WITHIN};
 use super::gate;
 use super::hold::Hold;
+use super::indexes;
 use super::large_objects::Copier;
 use super::names;
 use super::nodes;
@@ -46,6 +47,7 @@ pub(super) fn run(sides: &Sides, facts: Facts, way: Way) -> Result<()> {
     nodes::all_others(&sides.old).context(GOES_ON)?;
     gate::put_up(&sides.old).context(GOES_ON)?;
     if way != Way::Back {
+        indexes::bring(sides)?;
         compare_all(sides)?;
     }
     if way == Way::AndBack {
@@ -88,7 +90,7 @@ fn close(sides: &Sides, way: Way) -> Result<()> {
     // The servers end the hold if all this takes too long.
     objects.bring_changes().context(GOES_ON)?;
     // Whoever changes the schema from here on waits, or changes what nobody will use.
-    schema::compare(sides).context(GOES_ON)?;
+    schema::compare(sides, &[]).context(GOES_ON)?;
     let count = format!("SELECT pg_catalog.count(*) FROM {}", rows::unpublished());
     let new_tables = hold.session.ask(&count).context(GOES_ON)?;
     ensure!(

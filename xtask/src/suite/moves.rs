@@ -16,6 +16,7 @@ use std::time::Duration;
 
 checks!("move":
     in_on_and_out_again,
+    back_from_the_newest_version,
     both_sides_change_meanwhile,
     the_old_server_needs_no_superuser,
     whoever_gives_up_leaves_nothing_behind,
@@ -57,6 +58,30 @@ fn in_on_and_out_again(a: &Arena) -> Result<()> {
     ensure!(longest < PAUSE, "a client waited for {}", seconds(longest));
     plain.destroy()?;
     cluster.destroy()
+}
+
+/// The way back leads from one cluster to another, and to an older version.
+fn back_from_the_newest_version(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let old = shop(a, "before", Kind::Multimaster)?;
+    let newest = OtherVersion::start(a, "next", NEWEST, Kind::Multimaster)?;
+    let new = newest.cluster()?;
+    let programs = crate::postgres::directory_of(NEWEST)?.join("bin");
+    let mover = Mover { programs, ..Mover::new(a, &old, &new)? };
+    let longest = under_load(&[&old, &new], &old, |clients| {
+        mover.succeeds(&["--switch", "--way-back"], "the old side follows")?;
+        clients.write_on(1)?;
+        mover.succeeds(&["--back"], "the old side takes writes again")?;
+        clients.write_on(0)
+    })?;
+    is_closed(&new)?;
+    nothing_left(&old)?;
+    nothing_left(&new)?;
+    compare::everything(&Arena::new(old.clone()))?;
+    ensure!(longest < PAUSE, "a client waited for {}", seconds(longest));
+    old.destroy()
 }
 
 /// A schema or rows that differ stop the switch until they are mended.

@@ -16,6 +16,7 @@ checks!("move":
     interrupted_on_the_way_in,
     interrupted_on_the_way_out,
     a_writer_that_slips_through_is_not_lost,
+    a_copy_that_cannot_go_on_says_so,
 );
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -76,6 +77,10 @@ struct Fragile {
 
 impl Fragile {
     fn new(a: &Arena, old: &Cluster, new: &Cluster) -> Result<Self> {
+        // One table at a time: another one's copy could be cut at any moment, also where it cannot go on.
+        let session = new.session(1)?;
+        session.run("ALTER SYSTEM SET max_sync_workers_per_subscription = 1")?;
+        session.run("SELECT pg_reload_conf()")?;
         let mut wire = Tripwire::default();
         let (from, to) = (wire.before(old)?, wire.before(new)?);
         Ok(Self { mover: Mover { from, to, ..Mover::new(a, old, new)? }, wire })
@@ -169,6 +174,24 @@ fn interrupted_on_the_way_in(a: &Arena) -> Result<()> {
 
 fn interrupted_on_the_way_out(a: &Arena) -> Result<()> {
     interrupted(a, Kind::Multimaster, Kind::Plain)
+}
+
+/// The old server has dropped the slot of a table's copy, and the new one never hears that.
+fn a_copy_that_cannot_go_on_says_so(a: &Arena) -> Result<()> {
+    let (old, new) = (shop(a, "stuck-old", Kind::Plain)?, empty(a, "stuck-new", Kind::Plain)?);
+    let fragile = Fragile::new(a, &old, &new)?;
+    let session = old.session(1)?;
+    let slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '_sync_'";
+    let dropped =
+        || until("the slot is gone", PATIENCE, || Ok((session.one(slots)? == "0").then_some(())));
+    fragile.suffer(&[(Cut, &["DROP_REPLICATION_SLOT"])], &[], || {
+        if fragile.wire.is_tripped() { dropped() } else { Ok(()) }
+    })?;
+    fragile.mover.is_refused(&[], "PostgreSQL cannot go on from there")?;
+    fragile.mover.succeeds(&["--cancel"], "nothing of the move is left")?;
+    nothing_left(&old)?;
+    old.destroy()?;
+    new.destroy()
 }
 
 /// The session that holds another node's writers is lost at the last moment, and one of them writes. Then he and the

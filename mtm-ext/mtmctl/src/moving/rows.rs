@@ -14,6 +14,8 @@ const LOOK: Duration = Duration::from_secs(1);
 const LOOK_CLOSELY: Duration = Duration::from_millis(10);
 /// So often the new side may fail to take rows before somebody has to look why.
 const FAILURES: i64 = 5;
+/// A table's slot is dropped a moment before it counts as copied: for so many looks at most.
+const WITHOUT_SLOT: u32 = 10;
 /// Who lets go of a slot may notice only when the connection is given up.
 const LET_GO_WITHIN: Duration = Duration::from_secs(70);
 
@@ -207,7 +209,17 @@ pub(super) fn await_copy(sides: &Sides) -> Result<()> {
     // Servers before 15, which only the way back leads to, do not count them.
     let failed = || number(&sides.new, &failures).unwrap_or_default();
     let before = failed();
+    let (mut stuck, mut looks) = (None, 0);
     while number(&sides.new, &left)? > 0 {
+        let table = without_slot(sides)?;
+        looks = if table.is_some() && table == stuck { looks + 1 } else { 0 };
+        stuck = table;
+        ensure!(
+            looks < WITHOUT_SLOT,
+            "the connection was lost just when the copy of {} ended, and PostgreSQL cannot go on from there. Give up \
+             with --cancel, and begin anew with an empty database",
+            stuck.unwrap_or_default()
+        );
         let done = number(&sides.new, &size)?.min(all);
         step.reach(u64::try_from(done)?, u64::try_from(all)?);
         ensure!(
@@ -219,6 +231,25 @@ pub(super) fn await_copy(sides: &Sides) -> Result<()> {
     }
     step.end();
     Ok(())
+}
+
+/// A table that still needs the slot of its copy, which is gone. The server tries that for ever, and does not count
+/// it as a failure.
+fn without_slot(sides: &Sides) -> Result<Option<String>> {
+    let needs = format!(
+        "SELECT pg_catalog.format('pg_%s_sync_%s_', srsubid, srrelid), srrelid::pg_catalog.regclass \
+         FROM pg_catalog.pg_subscription_rel WHERE srsubid = {SUBSCRIPTION} AND srsubstate = 'f' ORDER BY srrelid"
+    );
+    let needs = sides.new.ask(&needs, &[])?;
+    if needs.is_empty() {
+        return Ok(None);
+    }
+    let slots =
+        sides.old.ask("SELECT slot_name FROM pg_catalog.pg_replication_slots", &[])?.concat();
+    Ok(needs.into_iter().find_map(|row| {
+        let [start, table] = <[String; 2]>::try_from(row).ok()?;
+        (!slots.iter().any(|slot| slot.starts_with(&start))).then_some(table)
+    }))
 }
 
 fn number(side: &Node, sql: &str) -> Result<i64> {

@@ -13,8 +13,6 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_millis(20);
 const AGAIN: Duration = Duration::from_millis(200);
 const GOES_ON_WITHIN: Duration = Duration::from_secs(60);
-/// What a commit is told that is under way when the members change (docs/failures.md).
-const NOT_CONFIRMED: &str = "not every node could confirm it";
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -22,8 +20,6 @@ struct Shared {
     written: AtomicUsize,
     /// Rows that were acknowledged.
     rows: Mutex<Vec<usize>>,
-    /// Rows whose commits were under way when a node left or came, and were rolled back.
-    refused: Mutex<Vec<usize>>,
     /// Errors that no client should see.
     errors: Mutex<Vec<String>>,
 }
@@ -63,22 +59,16 @@ impl Load {
         let errors = self.shared.errors.lock().unwrap_or_else(PoisonError::into_inner);
         ensure!(errors.is_empty(), "clients saw more than lost connections: {}", errors.join("; "));
         let rows = self.shared.rows.lock().unwrap_or_else(PoisonError::into_inner);
-        let refused = self.shared.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        for (ids, wanted) in [(&rows, rows.len()), (&refused, 0)] {
-            let list = ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-            let count = format!("SELECT count(*) FROM written WHERE id = ANY ('{{{list}}}')");
-            for node in nodes {
-                let there = node.ask(&count)?;
-                ensure!(there == wanted.to_string(), "node{}: {there} rows, not {wanted}", node.id);
-            }
+        let list = rows.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        let count = format!("SELECT count(*) FROM written WHERE id = ANY ('{{{list}}}')");
+        let wanted = rows.len().to_string();
+        for node in nodes {
+            let there = node.ask(&count)?;
+            ensure!(there == wanted, "node{}: {there} rows, not {wanted}", node.id);
         }
         let differ = nodes[0].ask("SELECT count(*) FROM mtm.compare()")?;
         ensure!(differ == "0", "nodes differ in {differ} places");
-        println!(
-            "    {} rows, all on all nodes; {} commits ended with 40001",
-            rows.len(),
-            refused.len()
-        );
+        println!("    {wanted} rows, all on all nodes");
         Ok(())
     }
 }
@@ -108,11 +98,7 @@ fn write(shared: &Shared, way: &str, client: usize, all: usize) {
                 shared.written.fetch_add(1, Ordering::Relaxed);
                 shared.rows.lock().unwrap_or_else(PoisonError::into_inner).push(id - all);
             }
-            Err(error) if error.state == "40001" && error.detail.contains(NOT_CONFIRMED) => {
-                session = Some(open);
-                shared.refused.lock().unwrap_or_else(PoisonError::into_inner).push(id - all);
-            }
-            Err(error) if is_lost(&error) => {}
+            Err(error) if is_lost(&open, &error) => {}
             Err(error) => {
                 let mut errors = shared.errors.lock().unwrap_or_else(PoisonError::into_inner);
                 errors.push(format!("node{client}: {error}"));
@@ -121,10 +107,10 @@ fn write(shared: &Shared, way: &str, client: usize, all: usize) {
     }
 }
 
-/// Whether the connection is gone, or the server ends it or sends its client to another node.
-fn is_lost(error: &SqlError) -> bool {
-    let is_late = error.message.starts_with("no answer within");
-    (error.state.is_empty() && !is_late)
-        || error.state.starts_with("08")
-        || error.state.starts_with("57P")
+/// Whether the connection is gone. The server may have said why; after any other error it would go on answering.
+fn is_lost(session: &Session, error: &SqlError) -> bool {
+    let is_broken =
+        |error: &SqlError| error.state.is_empty() && !error.message.starts_with("no answer within");
+    let may_end = error.state.starts_with("08") || error.state.starts_with("57P");
+    is_broken(error) || (may_end && session.run("SELECT").is_err_and(|next| is_broken(&next)))
 }

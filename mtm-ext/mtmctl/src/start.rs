@@ -49,8 +49,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let ends = Ends::listen()?;
     let place = Place::read()?;
     let volume = Volume::take(&place)?;
-    let config = settings::write(&place, &options.settings)?;
-    let programs = Programs { directory: server::programs(None)?, config };
+    let directory = server::programs(None)?;
+    let config = settings::write(&place, &directory, &options.settings)?;
+    let programs = Programs { directory, config };
     let (mut before, mut said, mut failed) = (Answers::new(), String::new(), 0);
     // Lets others ask this node while it has nothing.
     let mut empty = None;

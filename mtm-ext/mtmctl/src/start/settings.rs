@@ -6,12 +6,15 @@
 use super::place::{Place, SOCKETS};
 use anyhow::{Context, Result, bail, ensure};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// There is room for so many nodes, or two more than the cluster begins with.
 const ROOM: usize = 8;
 
 /// The library that makes a server a node.
 pub(crate) const OURS: &str = "multimaster";
+/// Older minor versions allow every plugin, and do not start with this setting.
+const PLUGINS: &str = "output_plugin_libraries";
 
 /// The program and its arguments, if these words are no settings: `docker run IMAGE bash`.
 pub(crate) fn command(words: &[String]) -> Option<(&String, &[String])> {
@@ -22,15 +25,24 @@ pub(crate) fn command(words: &[String]) -> Option<(&String, &[String])> {
 }
 
 /// Writes the file and returns where it is.
-pub(crate) fn write(place: &Place, arguments: &[String]) -> Result<PathBuf> {
+pub(crate) fn write(place: &Place, programs: &Path, arguments: &[String]) -> Result<PathBuf> {
     let file = place.beside("conf");
-    let text = text(&place.data, place.names.all.len(), arguments)?;
+    let text = text(&place.data, place.names.all.len(), knows(programs, PLUGINS)?, arguments)?;
     std::fs::write(&file, text)
         .with_context(|| format!("could not write \"{}\"", file.display()))?;
     Ok(file)
 }
 
-fn text(data: &Path, nodes: usize, arguments: &[String]) -> Result<String> {
+/// Whether the server has such a setting.
+fn knows(programs: &Path, name: &str) -> Result<bool> {
+    let said = Command::new(programs.join("postgres")).arg("--describe-config").output();
+    let said = said.context("could not run postgres")?;
+    ensure!(said.status.success(), "postgres: {}", String::from_utf8_lossy(&said.stderr).trim());
+    let all = String::from_utf8_lossy(&said.stdout);
+    Ok(all.lines().any(|line| line.split('\t').next() == Some(name)))
+}
+
+fn text(data: &Path, nodes: usize, lists_plugins: bool, arguments: &[String]) -> Result<String> {
     let given = given(arguments)?;
     let connections = given.iter().rev().find(|(name, _)| name == "max_connections");
     let connections: usize = match connections {
@@ -42,7 +54,7 @@ fn text(data: &Path, nodes: usize, arguments: &[String]) -> Result<String> {
         ("listen_addresses", "*".to_owned()),
         ("unix_socket_directories", SOCKETS.to_owned()),
         ("shared_preload_libraries", OURS.to_owned()),
-        ("output_plugin_libraries", "pgoutput, test_decoding, multimaster".to_owned()),
+        (PLUGINS, "pgoutput, test_decoding, multimaster".to_owned()),
         ("wal_level", "logical".to_owned()),
         ("wal_sender_timeout", "0".to_owned()),
         ("max_connections", connections.to_string()),
@@ -53,13 +65,14 @@ fn text(data: &Path, nodes: usize, arguments: &[String]) -> Result<String> {
     ];
     let mut text = String::from("# Written at each start of the container.\n");
     text.push_str(&line("include", &data.join("postgresql.conf").display().to_string()));
-    own.iter().for_each(|(name, value)| text.push_str(&line(name, value)));
+    let own = own.iter().filter(|(name, _)| lists_plugins || *name != PLUGINS);
+    own.for_each(|(name, value)| text.push_str(&line(name, value)));
     for (name, value) in &given {
         text.push_str(&match name.as_str() {
             // The whole file, as the official image takes it.
             "config_file" => line("include", value),
             // Whoever wants another library does not want to lose this one.
-            "shared_preload_libraries" | "output_plugin_libraries" => line(name, &with_ours(value)),
+            "shared_preload_libraries" | PLUGINS => line(name, &with_ours(value)),
             name => line(name, value),
         });
     }
@@ -111,7 +124,14 @@ mod tests {
 
     fn written(words: &str) -> Result<String> {
         let words: Vec<_> = words.split_whitespace().map(str::to_owned).collect();
-        text(Path::new("/d"), 3, &words)
+        text(Path::new("/d"), 3, true, &words)
+    }
+
+    #[test]
+    fn plugins_are_listed_for_servers_that_have_such_a_list() {
+        for lists in [true, false] {
+            assert_eq!(text(Path::new("/d"), 3, lists, &[]).unwrap().contains(PLUGINS), lists);
+        }
     }
 
     #[test]

@@ -11,6 +11,9 @@ pub(super) fn loss_and_update(nodes: &[Node]) -> Result<()> {
     // One after the other: who cannot be sure says what it waits for.
     nodes[2].start(&image())?;
     says(&nodes[2], "Waiting for node1 to make the cluster")?;
+    // SIGTERM ends one that waits, too.
+    stop(&nodes[2])?;
+    nodes[2].start(&image())?;
     nodes[0].start(&image())?;
     says(&nodes[0], "before this node makes the cluster; node2 does not answer")?;
     nodes[1].start(&image())?;
@@ -21,6 +24,12 @@ pub(super) fn loss_and_update(nodes: &[Node]) -> Result<()> {
     // The one that makes clusters must not make another one.
     nodes[0].remove()?;
     load.goes_on()?;
+    // It is killed when its old place is free, and again when it has a copy.
+    for step in ["making room for a new node ...", "starting the server ..."] {
+        nodes[0].start(&image())?;
+        says(&nodes[0], step)?;
+        nodes[0].strike()?;
+    }
     nodes[0].start(&image())?;
     is_one_cluster(nodes)?;
     load.goes_on()?;
@@ -73,6 +82,13 @@ pub(super) fn more_and_fewer(nodes: &[Node]) -> Result<()> {
     is_one_cluster(nodes)?;
     load.goes_on()?;
 
+    // Until somebody drops them, they may come back with what they have.
+    at_once(two, stop)?;
+    load.goes_on()?;
+    at_once(two, |node| node.start(&image()))?;
+    is_one_cluster(nodes)?;
+    two.iter().try_for_each(has_not_recovered)?;
+
     at_once(two, stop)?;
     load.goes_on()?;
     let count = three[0].ask("SELECT count(*) FROM mtm.nodes()")?;
@@ -86,6 +102,11 @@ pub(super) fn more_and_fewer(nodes: &[Node]) -> Result<()> {
     }
     is_one_cluster(three)?;
     load.goes_on()?;
+
+    // Kubernetes keeps the volumes of pods that it has taken away.
+    two[0].start(&image())?;
+    says(&two[0], "this node was dropped from the cluster")?;
+    ensure!(two[0].ask("SELECT 1").is_err(), "a node that was dropped takes clients");
 
     // The name of a node that was dropped is free.
     two[0].remove()?;

@@ -201,7 +201,7 @@ fn lay_out(sources: &Path, library: &Path, lib: &Path, share: &Path) -> Result<(
             let path = entry?.path();
             if path.extension().is_some_and(|end| end == ending) {
                 let name = path.file_name().context("a file has a name")?;
-                write(&script(&path)?, &share.join(name))?;
+                write(&script(&path, share)?, &share.join(name))?;
                 controls += usize::from(ending == "control");
             }
         }
@@ -212,14 +212,14 @@ fn lay_out(sources: &Path, library: &Path, lib: &Path, share: &Path) -> Result<(
     Ok(())
 }
 
-/// A file of an extension as the server needs it. Released scripts stay as they are; one of them names a
-/// function that has another argument since 17.
-fn script(path: &Path) -> Result<Vec<u8>> {
+/// A file of an extension as a server needs it in `share`. Released scripts stay as they are; one of them
+/// names a function that has another argument since 17.
+fn script(path: &Path, share: &Path) -> Result<Vec<u8>> {
     let text = read(path)?;
     let text = String::from_utf8(text).with_context(|| format!("in {}", path.display()))?;
     if major() < 17 {
         // Where nothing else is set, this is the server's own directory.
-        let here = only_extensions().is_some();
+        let here = only_extensions().is_some_and(|only| only == share);
         return Ok(if here { text.replace("$libdir/", "") } else { text }.into_bytes());
     }
     let emit = |content: &str| format!("pg_logical_emit_message(boolean, text, {content}");

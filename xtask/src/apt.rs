@@ -58,6 +58,17 @@ impl Lists {
     }
 }
 
+/// What the system's apt was told about the age of lists, as lines of its settings. A mirror that is behind has
+/// old ones.
+///
+/// # Errors
+/// When apt cannot be asked.
+pub fn rules_of_age() -> Result<Vec<String>> {
+    let mut command = Command::new("apt-config");
+    command.args(["dump", "Acquire::Check-Valid-Until", "Acquire::Check-Date"]);
+    Ok(said_by(command, "apt-config")?.lines().map(str::to_owned).collect())
+}
+
 /// The places of Debian's newer suites, one after the other, on the mirror that `places` have.
 #[must_use]
 pub fn newer(places: &[String]) -> Vec<String> {

@@ -72,9 +72,13 @@ const FOR_MACHINES: &[(&str, &str)] = &[
     ("util-linux", "/usr/bin/unshare"),
 ];
 
-/// What runs containers.
-const FOR_CONTAINERS: &[(&str, &str)] =
-    &[("podman", "/usr/bin/podman"), ("runc", "/usr/sbin/runc")];
+/// What runs containers, and packs scripts for them.
+const FOR_CONTAINERS: &[(&str, &str)] = &[
+    ("podman", "/usr/bin/podman"),
+    ("runc", "/usr/sbin/runc"),
+    ("xz-utils", "/usr/bin/xz"),
+    ("zstd", "/usr/bin/zstd"),
+];
 
 fn missing(needed: &[(&'static str, &'static str)]) -> Vec<&'static str> {
     needed

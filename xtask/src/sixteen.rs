@@ -11,13 +11,21 @@ use std::process::Command;
 /// # Errors
 /// When it cannot be had.
 pub fn unpack(place: &Path) -> Result<()> {
+    unpack_for(place, place)
+}
+
+/// Puts a server into `place` that runs when it has been moved to `home`.
+///
+/// # Errors
+/// As [`unpack`].
+pub fn unpack_for(place: &Path, home: &Path) -> Result<()> {
     ensure!(
         Command::new("micromamba")
             .arg("--version")
             .output()
             .is_ok_and(|said| said.status.success()),
-        "micromamba, which gets PostgreSQL 16 from conda-forge, is not installed; install it, or \
-         postgresql-16 and postgresql-server-dev-16 from apt.postgresql.org"
+        "micromamba, which gets PostgreSQL 16 from conda-forge, is not installed; install it, or, \
+         unless you make an image, postgresql-16 and postgresql-server-dev-16 from apt.postgresql.org"
     );
     let parent = place.parent().context("the server's directory has no parent")?;
     std::fs::create_dir_all(parent)
@@ -31,6 +39,7 @@ pub fn unpack(place: &Path) -> Result<()> {
         let mut command = Command::new("micromamba");
         command.args(["create", "--yes", "--quiet", "--override-channels"]);
         command.args(["--channel", "conda-forge", "--prefix"]).arg(place).arg("postgresql=16");
+        command.arg("--relocate-prefix").arg(home);
         succeed(command, "micromamba")
     })
 }

@@ -18,15 +18,18 @@ const TOLD: [&str; 6] = [
     "POSTGRES_INITDB_ARGS=--data-checksums --locale='en_US.utf8'",
     "PGDATA=/var/lib/postgresql/own/data",
 ];
-const SCRIPTS: [(&str, &str); 4] = [
+const SCRIPTS: [(&str, &str); 6] = [
     ("1.sql", "CREATE TABLE ran(id serial PRIMARY KEY, what text)"),
     (
         "2.sh",
         r#"psql -U "$POSTGRES_USER" -d "$POSTGRES_DB" -c "INSERT INTO ran(what) VALUES ('sh')""#,
     ),
     ("3.sql", "INSERT INTO ran(what) VALUES ('gz')"),
-    ("4.txt", "no script"),
+    ("4.sql", "INSERT INTO ran(what) VALUES ('xz')"),
+    ("5.sql", "INSERT INTO ran(what) VALUES ('zst')"),
+    ("6.txt", "no script"),
 ];
+const PACKS: &str = "gzip 3.sql && xz 4.sql && zstd -q --rm 5.sql";
 const SEEN: &str = "SELECT concat_ws(' ', string_agg(what, ' ' ORDER BY id), current_setting('work_mem'), \
      current_setting('data_checksums'), 'a' < 'B', current_setting('data_directory')) FROM ran";
 
@@ -40,9 +43,9 @@ pub(super) fn check(nodes: &[Node]) -> Result<()> {
     fs::write(node.directory("tmp")?.join("password"), "a b\n")?;
     let scripts = node.directory("scripts")?;
     SCRIPTS.iter().try_for_each(|(name, text)| fs::write(scripts.join(name), text))?;
-    let mut gzip = Command::new("gzip");
-    gzip.arg(scripts.join("3.sql"));
-    succeed(gzip, "gzip")?;
+    let mut packs = Command::new("sh");
+    packs.args(["-c", PACKS]).current_dir(&scripts);
+    succeed(packs, PACKS)?;
     starts(node, "7MB")?;
     let enters = |password: &str| {
         let way = format!("host=node1 user=Anna dbname='my shop' password='{password}'");
@@ -67,7 +70,7 @@ fn starts(node: &Node, memory: &str) -> Result<()> {
     until("/online says 200", ONLINE_WITHIN, || node.inside(&["bash", "-c", health()]).map(Some))?;
     let seen =
         Session::open(&format!("host={} user=Anna dbname='my shop'", node.host()))?.one(SEEN)?;
-    let wanted = format!("sh gz {memory} on t /var/lib/postgresql/own/data");
+    let wanted = format!("sh gz xz zst {memory} on t /var/lib/postgresql/own/data");
     ensure!(seen == wanted, "\"{seen}\" instead of \"{wanted}\"");
     Ok(())
 }

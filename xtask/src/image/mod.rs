@@ -1,9 +1,9 @@
-//! `cargo xtask package --image`: an OCI image with the package, made from Debian's packages. No registry is
-//! needed, neither here nor where it is loaded.
+//! `cargo xtask package --image`: an OCI image with the package, made from Debian's packages, and for
+//! `PostgreSQL` 16 from conda-forge's. No registry is needed, neither here nor where it is loaded.
 
 mod archive;
 
-use crate::apt::{newer, places};
+use crate::apt::{newer, places, rules_of_age};
 use crate::host::{USUAL, major};
 use crate::server::succeed;
 use anyhow::{Context, Result, bail};
@@ -19,12 +19,30 @@ const ACCOUNT: &str = r#"set -e
 echo 'postgres:x:999:' >>"$1/etc/group"
 echo 'postgres:x:999:999:PostgreSQL administrator:/var/lib/postgresql:/bin/bash' >>"$1/etc/passwd""#;
 
-/// Installs the package, and leaves nothing behind that belongs to a certain server. Databases of the official
-/// image have the locale `en_US`.
-const CONTENTS: &str = r#"set -e
+/// For the locale `en_US`, which databases of the official image have, and for packed scripts.
+const TOOLS: &str = "locales,xz-utils,zstd";
+
+/// Installs the package beside Debian's server.
+const INSTALL: &str = r#"set -e
 cp 'PACKAGE' "$1/multimaster.deb"
 chroot "$1" dpkg -i /multimaster.deb
-rm -rf "$1/multimaster.deb" "$1"/etc/postgresql/* "$1"/var/lib/postgresql/*
+rm "$1/multimaster.deb""#;
+
+/// Where conda-forge's server is: where Debian's would be, so that the package's library is in its place.
+const SIXTEEN: &str = "/usr/lib/postgresql/16";
+
+/// Installs that server and the files of the package, which dpkg would refuse without Debian's server.
+const UNPACK: &str = r#"set -e
+mkdir -p "$1/usr/lib/postgresql" "$1/var/lib/postgresql"
+mv 'SERVER' "$1/usr/lib/postgresql/16"
+dpkg-deb --extract 'PACKAGE' "$1"
+cd "$1/usr/lib/postgresql/16"
+mv ../../../share/postgresql/16/extension/* share/extension
+rm -rf include share/doc share/man"#;
+
+/// Leaves nothing behind that belongs to a certain server or machine, and makes what each one needs.
+const FINISH: &str = r#"set -e
+rm -rf "$1"/etc/postgresql/* "$1"/var/lib/postgresql/* "$1/etc/apt/apt.conf.d/99mmdebstrap"
 rm -f "$1"/etc/ssl/*/ssl-cert-snakeoil.* "$1/etc/hostname" "$1/etc/resolv.conf" "$1"/var/log/postgresql/*
 chroot "$1" localedef -i en_US -c -f UTF-8 en_US.UTF-8
 mkdir "$1/docker-entrypoint-initdb.d"
@@ -65,7 +83,15 @@ pub fn layer(deb: &Path, directory: &Path) -> Result<Layer> {
     std::fs::write(&sources, places.join("\n") + "\n")?;
     let root = directory.join("root.tar");
     let mut make = Command::new("mmdebstrap");
-    make.arg("--variant=minbase").arg(format!("--include=postgresql-{}", major()));
+    make.arg("--variant=minbase").arg(format!("--include={TOOLS}"));
+    let install = if major() == 16 {
+        let server = directory.join("server");
+        crate::sixteen::unpack_for(&server, Path::new(SIXTEEN))?;
+        UNPACK.replace("SERVER", &in_quotes(&server))
+    } else {
+        make.arg(format!("--include=postgresql-{}", major()));
+        INSTALL.to_owned()
+    };
     for option in [
         "path-exclude=/usr/share/doc/*",
         "path-include=/usr/share/doc/*/copyright",
@@ -73,18 +99,25 @@ pub fn layer(deb: &Path, directory: &Path) -> Result<Layer> {
     ] {
         make.arg(format!("--dpkgopt={option}"));
     }
+    // It does not read the system's settings.
+    make.args(rules_of_age()?.iter().map(|rule| format!("--aptopt={rule}")));
     make.arg(format!("--essential-hook={ACCOUNT}"));
-    let package = deb.display().to_string().replace('\'', r"'\''");
-    make.arg(format!("--customize-hook={}", CONTENTS.replace("PACKAGE", &package)));
+    make.arg(format!("--customize-hook={}", install.replace("PACKAGE", &in_quotes(deb))));
+    make.arg(format!("--customize-hook={FINISH}"));
     make.arg(suite).arg(&root).arg(&sources);
     succeed(make, "mmdebstrap")?;
     Layer::new(directory, &root)
 }
 
-/// The suite of Debian that has this major version, and the places of its packages.
+/// A path as a shell takes it between single quotes.
+fn in_quotes(path: &Path) -> String {
+    path.display().to_string().replace('\'', r"'\''")
+}
+
+/// The suite of Debian for this major version, and the places of its packages.
 fn suite(major: u32, places: &[String]) -> Result<(&'static str, Vec<String>)> {
     let suite = match major {
-        USUAL => return Ok(("bookworm", places.to_vec())),
+        USUAL | 16 => return Ok(("bookworm", places.to_vec())),
         17 => "trixie",
         18 => "sid",
         _ => bail!("no suite of Debian has PostgreSQL {major}, so there is no image of it"),
@@ -103,6 +136,7 @@ mod tests {
         assert_eq!(suite(15, &own).unwrap(), ("bookworm", own.clone()));
         let trixie = own[0].replace("bookworm", "trixie");
         assert_eq!(suite(17, &own).unwrap(), ("trixie", vec![trixie]));
-        assert!(suite(16, &own).is_err());
+        assert_eq!(suite(16, &own).unwrap(), ("bookworm", own.clone()));
+        assert!(suite(14, &own).is_err());
     }
 }

@@ -3,10 +3,13 @@
 
 use super::place::{HIDDEN, Place};
 use anyhow::{Context, Result, ensure};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 const PLACE: &str = "/docker-entrypoint-initdb.d";
+/// How the names of packed scripts end, and what unpacks them.
+const PACKED: [(&str, &str); 3] = [(".sql.gz", "gzip"), (".sql.xz", "xz"), (".sql.zst", "zstd")];
 
 /// Runs all of them in the order of their names.
 pub(crate) fn run(place: &Place, programs: &Path) -> Result<()> {
@@ -30,15 +33,17 @@ fn run_one(place: &Place, programs: &Path, file: &Path) -> Result<()> {
         let mut command = psql(place, programs);
         command.arg("-f").arg(file);
         command
-    } else if name.ends_with(".sql.gz") {
-        let mut unpack =
-            Command::new("gunzip").arg("-c").arg(file).stdout(Stdio::piped()).spawn()?;
-        let text = unpack.stdout.take().context("gunzip has no output")?;
+    } else if let Some((_, program)) = PACKED.into_iter().find(|(end, _)| name.ends_with(end)) {
+        let mut unpack = Command::new(program);
+        // From its input: a file that Kubernetes mounts is a link, which not all of them follow.
+        unpack.arg("-dc").stdin(File::open(file)?).stdout(Stdio::piped());
+        let mut unpack = unpack.spawn().with_context(|| format!("could not run {program}"))?;
+        let text = unpack.stdout.take().context("it has no output")?;
         let ran = psql(place, programs).stdin(text).status()?;
         ensure!(unpack.wait()?.success() && ran.success(), "it has failed");
         return Ok(());
     } else {
-        println!("{name} is no .sh, .sql or .sql.gz, and left out");
+        println!("{name} is no .sh, .sql, .sql.gz, .sql.xz or .sql.zst, and left out");
         return Ok(());
     };
     command.env("PGHOST", HIDDEN).env("POSTGRES_USER", &place.user);

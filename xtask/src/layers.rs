@@ -97,6 +97,9 @@ pub struct Options {
     /// isolation: at most so many permutations of each spec.
     #[arg(long, value_name = "N")]
     permutations: Option<std::num::NonZeroUsize>,
+    /// containers: an image that podman has, in place of a new one.
+    #[arg(long, value_name = "NAME")]
+    image: Option<String>,
     #[command(flatten)]
     pgsuite: crate::pgsuite::Arguments,
 }
@@ -287,6 +290,7 @@ fn run_layer(layer: Layer, options: &Options, logs: &Logs) -> Result<Option<Tall
         Layer::Package => crate::install::run(Profile::choose(options.profile)?),
         Layer::Containers => crate::containers::run(
             Profile::choose(options.profile)?,
+            options.image.as_deref(),
             &options.filter,
             options.dir.as_deref(),
         ),

@@ -41,11 +41,17 @@ const CHECKS: [(&str, Check); 5] = [
     ("nodes that start at the same moment become one cluster, killed or not", begins::check),
 ];
 
-/// Runs the checks whose names contain one of the words, or all. Nothing if that needs root.
+/// Runs the checks whose names contain one of the words, or all, on the image that is `given` or a
+/// new one. Nothing if that needs root.
 ///
 /// # Errors
 /// When there is no image, or podman cannot run it here.
-pub fn run(profile: Profile, words: &[String], dir: Option<&Path>) -> Result<Option<Tally>> {
+pub fn run(
+    profile: Profile,
+    given: Option<&str>,
+    words: &[String],
+    dir: Option<&Path>,
+) -> Result<Option<Tally>> {
     if !is_root() {
         println!("Not tried: only root can make networks for containers.");
         return Ok(None);
@@ -57,7 +63,10 @@ pub fn run(profile: Profile, words: &[String], dir: Option<&Path>) -> Result<Opt
         Some(dir) => std::path::absolute(dir)?,
         None => default_directory("containers")?,
     };
-    load_images(profile, &home)?;
+    match given {
+        Some(given) => drop(podman(&["tag", given, &image(), &newer()])?),
+        None => load_images(profile, &home)?,
+    }
     node::once(&image(), &["true"])
         .context("podman is installed, but cannot run containers here")?;
     let network = Network::new()?;

@@ -79,6 +79,11 @@ pub fn run(
         if let Err(error) = check(&nodes) {
             let said: Vec<_> = nodes.iter().map(Node::said_last).collect();
             println!("  {name}: FAILED\n{error:#}\n{}", said.join("\n"));
+            // What a client has seen may be minutes old.
+            let logs = home.join("logs").join(name.replace(' ', "-"));
+            let _ = std::fs::remove_dir_all(&logs);
+            nodes.iter().try_for_each(|node| node.save_logs(&logs))?;
+            println!("  whole logs are in {}", logs.display());
             tally.fail(format!("{name}: {error:#}"));
         } else {
             println!("  {name}: ok ({} s)", began.elapsed().as_secs());

@@ -115,6 +115,15 @@ impl Node {
         format!("node{}:\n{}", self.id, lines[lines.len().saturating_sub(60)..].join("\n"))
     }
 
+    /// Copies all that it has said, in this start and the one before, into a directory.
+    pub(super) fn save_logs(&self, place: &Path) -> Result<()> {
+        std::fs::create_dir_all(place)?;
+        for name in ["log", "log.before"].into_iter().filter(|name| self.home.join(name).exists()) {
+            std::fs::copy(self.home.join(name), place.join(format!("node{}.{name}", self.id)))?;
+        }
+        Ok(())
+    }
+
     /// Where its socket is.
     pub(super) fn host(&self) -> String {
         self.home.join("tmp").display().to_string()

@@ -56,8 +56,6 @@ impl Load {
         for client in self.clients.drain(..) {
             client.join().expect("clients do not panic");
         }
-        let errors = self.shared.errors.lock().unwrap_or_else(PoisonError::into_inner);
-        ensure!(errors.is_empty(), "clients saw more than lost connections: {}", errors.join("; "));
         let rows = self.shared.rows.lock().unwrap_or_else(PoisonError::into_inner);
         let list = rows.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let count = format!("SELECT count(*) FROM written WHERE id = ANY ('{{{list}}}')");
@@ -69,6 +67,8 @@ impl Load {
         let differ = nodes[0].ask("SELECT count(*) FROM mtm.compare()")?;
         ensure!(differ == "0", "nodes differ in {differ} places");
         println!("    {wanted} rows, all on all nodes");
+        let errors = self.shared.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        ensure!(errors.is_empty(), "clients saw more than lost connections: {}", errors.join("; "));
         Ok(())
     }
 }
@@ -107,10 +107,12 @@ fn write(shared: &Shared, way: &str, client: usize, all: usize) {
     }
 }
 
-/// Whether the connection is gone. The server may have said why; after any other error it would go on answering.
+/// Whether the connection is gone. A server that stops under a commit first says that its outcome is unknown.
 fn is_lost(session: &Session, error: &SqlError) -> bool {
-    let is_broken =
-        |error: &SqlError| error.state.is_empty() && !error.message.starts_with("no answer within");
-    let may_end = error.state.starts_with("08") || error.state.starts_with("57P");
-    is_broken(error) || (may_end && session.run("SELECT").is_err_and(|next| is_broken(&next)))
+    let ends = |error: &SqlError| match error.state.as_str() {
+        "" => !error.message.starts_with("no answer within"),
+        state => ["57P01", "57P02"].contains(&state),
+    };
+    let may_end = ["08007", "57P03"].contains(&error.state.as_str());
+    ends(error) || (may_end && session.run("SELECT").is_err_and(|next| ends(&next)))
 }

@@ -2,17 +2,19 @@
 //! them with the path of whoever calls first, and a worker serves one user after the other.
 
 use super::applying::{self, Execution};
+use super::describe;
 use crate::pg::xact;
 use crate::report;
 use crate::transaction::statement_hooks;
-use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
+use pgrx::{FromDatum, PgSqlErrorCode};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 thread_local! {
-    /// For each function that this worker has called, as whom and in which transaction it did so first.
-    static FIRST: RefCell<BTreeMap<u32, (Oid, u32)>> = const { RefCell::new(BTreeMap::new()) };
+    /// The roles as which this worker has called functions that are not written in C, and in which transaction first. Such
+    /// a function has many ways to have another one compiled, and not all are reported.
+    static CALLERS: RefCell<BTreeMap<u32, u32>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// A function is about to be called.
@@ -20,36 +22,77 @@ pub(super) fn called(function: Oid) {
     if function.to_u32() < pg_sys::FirstNormalObjectId || !xact::is_applying() {
         return;
     }
+    let Some(kind) = Kind::of(function) else { return };
     // SAFETY: reads a variable of this process.
-    let now = (unsafe { pg_sys::GetUserId() }, statement_hooks::transaction());
-    let first = FIRST.with_borrow_mut(|all| *all.entry(function.to_u32()).or_insert(now));
+    let (role, transaction) =
+        (unsafe { pg_sys::GetUserId() }.to_u32(), statement_hooks::transaction());
+    let had_others = CALLERS.with_borrow_mut(|callers| {
+        if kind != Kind::C {
+            callers.entry(role).or_insert(transaction);
+        }
+        callers.iter().any(|(other, first)| *other != role && *first != transaction)
+    });
     if applying::execution() == Execution::Nothing {
         return;
     }
     // Whatever it leaves here is not for the next user.
     applying::note_session();
-    // Another owner's index has called it. No function can catch this, and the origin tries again with another worker.
-    if first.0 != now.0 && first.1 != now.1 && !applying::replays() && is_procedural(function) {
+    // No function can catch this, and the origin tries again with another worker.
+    if had_others && kind == Kind::Compiled && !applying::replays() {
         report::fatal(
             PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
-            "multimaster: this worker has called a function for another role before, and leaves it to a new one",
+            "multimaster: this worker has called functions for another role, and leaves this one to a new worker",
             "",
-            "",
+            "A function with a path of its own needs none: ALTER FUNCTION ... SET search_path = ..., pg_temp.",
         );
     }
 }
 
-fn is_procedural(function: Oid) -> bool {
-    // SAFETY: a cache look-up inside a transaction; the row is read before it is given back.
-    unsafe {
-        let row =
-            pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::PROCOID as i32, function.into());
-        if row.is_null() {
-            return false;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// No user has written it.
+    C,
+    /// It finds its names anew for each path, or has a path of its own.
+    Independent,
+    /// It keeps what it has found with the first path.
+    Compiled,
+}
+
+impl Kind {
+    fn of(function: Oid) -> Option<Self> {
+        /// Languages that come with the server.
+        const INTERNAL: u32 = 12;
+        const C: u32 = 13;
+        const SQL: u32 = 14;
+        let cache = pg_sys::SysCacheIdentifier::PROCOID as i32;
+        // SAFETY: a cache look-up inside a transaction; the row is read before it is given back. Its settings are an array
+        // of texts.
+        unsafe {
+            let row = pg_sys::SearchSysCache1(cache, function.into());
+            let language = row
+                .as_ref()
+                .map(|_| (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_proc>()).prolang)?;
+            let has_path = || {
+                let settings = describe::value(cache, row, pg_sys::Anum_pg_proc_proconfig as i16);
+                let settings = settings.and_then(|settings| {
+                    pgrx::Array::<&[u8]>::from_polymorphic_datum(
+                        settings,
+                        false,
+                        pg_sys::TEXTARRAYOID,
+                    )
+                });
+                settings.is_some_and(|settings| {
+                    settings.iter().flatten().any(|one| one.starts_with(b"search_path="))
+                })
+            };
+            let kind = match language.to_u32() {
+                INTERNAL | C => Self::C,
+                SQL => Self::Independent,
+                _ if has_path() => Self::Independent,
+                _ => Self::Compiled,
+            };
+            pg_sys::ReleaseSysCache(row);
+            Some(kind)
         }
-        let language = (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_proc>()).prolang;
-        pg_sys::ReleaseSysCache(row);
-        // Languages internal, C and SQL come with the server; PL/pgSQL is an extension.
-        !(12..=14).contains(&language.to_u32())
     }
 }

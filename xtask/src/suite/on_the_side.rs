@@ -108,7 +108,7 @@ fn no_function_is_kept_as_another_role_had_it(a: &Arena) -> Result<()> {
            $$ BEGIN IF current_user <> 'ots_first' THEN RAISE 'called as %', current_user; END IF; RETURN true; END $$;
          CREATE DOMAIN text AS pg_catalog.text CHECK (looks());
          CREATE FUNCTION key(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = ots_first, pg_catalog AS
-           $$ DECLARE v pg_catalog.text := CASE WHEN $1 > 0 THEN public.ots_common() END; BEGIN RETURN $1; END $$;
+           $$ BEGIN PERFORM plpgsql_validator('public.ots_common()'::regprocedure); RETURN $1; END $$;
          CREATE TABLE t (id int PRIMARY KEY); CREATE INDEX ON t (key(id)); SET search_path = ots_first, pg_catalog",
     )?;
     for round in 1..=3 {

@@ -104,6 +104,7 @@ pub(crate) use context::{set_if_allowed, statement as in_context, within};
 pub(crate) use if_exists::makes_no_table;
 pub(crate) use local_tables::{family, is_local, is_object_here, keep_object_here, make_local};
 pub(crate) use message::{emit, note_unchecked};
+pub(crate) use owned_objects::drops_owned;
 pub(crate) use retry_without_functions::check_complete;
 pub(crate) use revoked_rights::with_schema;
 pub(crate) use session::{mark_replicable, replicates, share};

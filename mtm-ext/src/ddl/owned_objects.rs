@@ -235,6 +235,15 @@ pub(super) fn take() -> Option<Vec<Owned>> {
     (transaction == statement_hooks::transaction()).then_some(listed)
 }
 
+thread_local! {
+    static DROPS: core::cell::Cell<bool> = const { core::cell::Cell::new(false) };
+}
+
+/// Whether this process executes a peer's DROP OWNED.
+pub(crate) fn drops_owned() -> bool {
+    DROPS.get()
+}
+
 /// Runs `work`, which executes `stmt`, so that it finds no more than what is listed.
 ///
 /// # Safety
@@ -244,6 +253,14 @@ pub(super) unsafe fn only(
     stmt: *const pg_sys::Node,
     work: impl FnOnce(),
 ) {
+    struct Back(bool);
+    impl Drop for Back {
+        fn drop(&mut self) {
+            DROPS.set(self.0);
+        }
+    }
+    // SAFETY: the caller's promise.
+    let _back = Back(DROPS.replace(unsafe { tag(stmt) } == NodeTag::T_DropOwnedStmt));
     // SAFETY: the caller's promise.
     let (Some(listed), Some(set)) = (listed, unsafe { of(stmt) }) else { return work() };
     let mut listed: BTreeSet<_> = listed.into_iter().collect();

@@ -42,8 +42,6 @@ struct Noted {
     dropped: BTreeSet<u32>,
     /// From where on the log may have pages of a function that each node calls by itself.
     unseen: Option<Lsn>,
-    /// Whether such a function may drop objects.
-    unlinks: bool,
 }
 
 thread_local! {
@@ -96,10 +94,6 @@ pub fn called(function: Oid) {
         957 | 715 => (true, false),
         3457 | 764 | 767 => (true, true),
         955 | 3460 | 1004 | 3172 => (false, true),
-        // lo_unlink, and whatever may lead to its code, as the trigger of extension lo does.
-        964 | pg_sys::FirstNormalObjectId.. if is_watched() => {
-            return noted(|noted| noted.unlinks = true);
-        }
         _ => return,
     };
     if writes && is_watched() {
@@ -225,7 +219,7 @@ fn warn() {
 /// A large object is about to be dropped.
 pub fn dropped(object: Oid) {
     // DROP OWNED does it on all nodes, and calls no function.
-    if !APPLIES.get() && noted(|noted| noted.unlinks) && is_watched() && !stays_here(object) {
+    if !APPLIES.get() && !ddl::drops_owned() && is_watched() && !stays_here(object) {
         refuse(object);
     }
     let replicates = ddl::replicates();

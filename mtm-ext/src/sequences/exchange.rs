@@ -374,8 +374,12 @@ pub(crate) fn like_identity(sources: &[pg_sys::Oid], table: pg_sys::Oid) {
     for source in sources {
         for (from, to) in identities(*source, table) {
             // ALTER SEQUENCE waits for this: the other nodes copy it later.
-            // SAFETY: a lock of this transaction.
-            unsafe { pg_sys::LockRelationOid(from, pg_sys::RowExclusiveLock.cast_signed()) };
+            // SAFETY: a cache look-up, and a lock of this transaction.
+            unsafe {
+                if pg_sys::get_rel_persistence(table) as u8 != pg_sys::RELPERSISTENCE_TEMP {
+                    pg_sys::LockRelationOid(from, pg_sys::RowExclusiveLock.cast_signed());
+                }
+            }
             let Some(record) = recorded(from) else {
                 continue;
             };

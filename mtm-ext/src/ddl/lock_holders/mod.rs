@@ -85,8 +85,11 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
 pub(super) unsafe fn lock_written_by_name(stmt: *const pg_sys::Node) {
     // SAFETY: the caller's promise.
     unsafe {
-        objects::lock_relabeled_enum(stmt);
+        // Tables before their enum, as who changes one; then those that have come meanwhile.
         tables::Tables::lock_written_by_name(stmt);
+        if objects::lock_relabeled_enum(stmt) {
+            tables::Tables::lock_written_by_name(stmt);
+        }
     }
 }
 

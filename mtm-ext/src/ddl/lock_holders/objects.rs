@@ -31,33 +31,32 @@ pub(in crate::ddl) fn lock_enums_of(tables: &[Oid]) {
     }
 }
 
-/// Before a statement that renames a value of an enum: waits for those.
+/// Before a statement that renames a value of an enum: waits for those. Returns whether it is one.
 ///
 /// # Safety
 /// `stmt` is a utility statement that is about to run.
-pub(super) unsafe fn lock_relabeled_enum(stmt: *const pg_sys::Node) {
+pub(super) unsafe fn lock_relabeled_enum(stmt: *const pg_sys::Node) -> bool {
     // SAFETY: read as what its tag says; a lock of this transaction.
     unsafe {
-        if tag(stmt) != NodeTag::T_AlterEnumStmt {
-            return;
-        }
-        let alter = &*stmt.cast::<pg_sys::AlterEnumStmt>();
-        if !alter.oldVal.is_null()
-            && let Some((class, of)) =
-                dependents::named(ObjectType::OBJECT_TYPE, alter.typeName.cast())
+        if tag(stmt) != NodeTag::T_AlterEnumStmt
+            || (*stmt.cast::<pg_sys::AlterEnumStmt>()).oldVal.is_null()
         {
-            // Who may not rename it must not have others wait behind him.
-            let address = pg_sys::ObjectAddress { classId: class, objectId: of, objectSubId: 0 };
-            let (kind, name) = (ObjectType::OBJECT_TYPE, alter.typeName.cast());
-            pg_sys::check_object_ownership(
-                pg_sys::GetUserId(),
-                kind,
-                address,
-                name,
-                core::ptr::null_mut(),
-            );
-            pg_sys::LockDatabaseObject(class, of, 0, pg_sys::AccessExclusiveLock.cast_signed());
+            return false;
         }
+        let (kind, name) =
+            (ObjectType::OBJECT_TYPE, (*stmt.cast::<pg_sys::AlterEnumStmt>()).typeName.cast());
+        let Some((class, of)) = dependents::named(kind, name) else { return false };
+        // Who may not rename it must not have others wait behind him.
+        let address = pg_sys::ObjectAddress { classId: class, objectId: of, objectSubId: 0 };
+        pg_sys::check_object_ownership(
+            pg_sys::GetUserId(),
+            kind,
+            address,
+            name,
+            core::ptr::null_mut(),
+        );
+        pg_sys::LockDatabaseObject(class, of, 0, pg_sys::AccessExclusiveLock.cast_signed());
+        true
     }
 }
 
@@ -67,7 +66,8 @@ pub(super) unsafe fn lock_relabeled_enum(stmt: *const pg_sys::Node) {
 /// # Safety
 /// `stmt` is a utility statement that is about to run.
 pub(in crate::ddl) unsafe fn lock_shared(stmt: *const pg_sys::Node) {
-    if shmem::header().configured.load(Ordering::Acquire) == 0 {
+    // SAFETY: a variable of this process. The server refuses these statements then, in its own words.
+    if shmem::header().configured.load(Ordering::Acquire) == 0 || unsafe { pg_sys::XactReadOnly } {
         return;
     }
     // SAFETY: nodes are read as what their tags say; look-ups that give 0 for what is missing, and locks of this transaction.

@@ -100,6 +100,8 @@ fn timing() -> Timing {
     Timing {
         heartbeat_us,
         patience_us,
+        // A healthy member whose vote is late must recover, and refuses its clients meanwhile.
+        vote_wait_us: (patience_us / 4).max(Timing::default().vote_wait_us),
         recovery_limit_us: RECOVERY_LIMIT_US,
         lease_us: patience_us,
         ..Timing::default()

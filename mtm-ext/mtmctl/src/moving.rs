@@ -74,7 +74,8 @@ pub(crate) struct Options {
 /// Goes on from wherever the move is, as far as the user wants.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let programs = server::programs(options.programs.as_deref())?;
-    let sides = Sides::open(&programs, &options.from, &options.to, options.trust_owners)?;
+    let mut sides = Sides::open(&programs, &options.from, &options.to, options.trust_owners)?;
+    sides.leaves_behind = options.leave_behind;
     let wish = match (options.switch, options.cancel) {
         (_, true) => Wish::Cancel,
         (true, false) => Wish::Switch,
@@ -97,7 +98,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         return tell(&sides, facts);
     }
     if begins && copies {
-        check::run(&sides, options.leave_behind)?;
+        check::run(&sides)?;
     }
     if options.check {
         return Ok(());

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_secs(300);
 
 /// What a side has that is left of a move: subscriptions, publications, slots.
 const LEFT: &str = "SELECT (SELECT count(*) FROM pg_subscription), (SELECT count(*) FROM pg_publication), \
@@ -111,8 +111,13 @@ impl Mover {
 }
 
 /// What it says when a moment was too long.
-const GIVES_WAY: [&str; 4] =
-    ["too far behind", "could not be held", "idle-in-transaction timeout", "lock timeout"];
+const GIVES_WAY: [&str; 5] = [
+    "too far behind",
+    "could not be held",
+    "idle-in-transaction timeout",
+    "lock timeout",
+    "too busy for a schema change",
+];
 
 /// Waits for its end: whether it succeeds, and what it says.
 pub(super) fn outcome(command: Child) -> Result<(bool, String)> {

@@ -162,7 +162,8 @@ fn the_old_server_needs_no_superuser(a: &Arena) -> Result<()> {
     mover.is_refused(&[], "1 large objects that the role of --from may not read")?;
     mover.succeeds(&["--leave-behind"], "follows")?;
     session.run("SELECT lo_put(2, 0, 'behind')")?;
-    mover.succeeds(&["--switch"], "the database has moved")?;
+    mover.is_refused(&["--switch"], "may not read some large objects")?;
+    mover.succeeds(&["--switch", "--leave-behind"], "the database has moved")?;
     let objects =
         "SELECT oid, lomowner::regrole, lo_get(oid) = 'behind' FROM pg_largeobject_metadata";
     Arena::new(new.clone()).expect(objects, "2,tenant,t")?;

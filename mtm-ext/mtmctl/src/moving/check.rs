@@ -153,8 +153,8 @@ const NO_EQUALITY: &str = "a.attnum > 0 AND NOT a.attisdropped AND a.atttypid IN
 /// Prints what is found.
 ///
 /// # Errors
-/// When the move cannot begin, or something would stay behind and `leave_behind` was not said.
-pub(super) fn run(sides: &Sides, leave_behind: bool) -> Result<()> {
+/// When the move cannot begin, or something would stay behind and `--leave-behind` was not said.
+pub(super) fn run(sides: &Sides) -> Result<()> {
     let mut found = Vec::new();
     for (weight, question) in OLD {
         found.extend(ask(&sides.old, question)?.into_iter().map(|text| (*weight, text)));
@@ -186,7 +186,7 @@ pub(super) fn run(sides: &Sides, leave_behind: bool) -> Result<()> {
     ensure!(!has(Stops), "the database cannot be moved yet; nothing was changed");
     ensure!(sides.trusted || !has(Runs), "{}; nothing was changed", trust::ADVICE);
     ensure!(
-        leave_behind || !has(Stays),
+        sides.leaves_behind || !has(Stays),
         "something would stay on the old side; say --leave-behind if it may; nothing was changed"
     );
     Ok(())

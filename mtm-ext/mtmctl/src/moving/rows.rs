@@ -153,7 +153,10 @@ pub(super) fn forget(sides: &Sides, closed: bool) -> Result<()> {
     // A side that refuses writes takes them again only when the other one refuses them.
     let stays = !closed && refuses(&sides.new)?;
     if !stays {
-        gate::take_down(&sides.new)?;
+        gate::take_down(&sides.new).context(
+            "the move's triggers could not be taken away; after --back neither side takes writes until they are. End the \
+             transactions that read there, and run this again",
+        )?;
     }
     let what = if stays { "DROP TABLE mtm_move.moment" } else { "DROP SCHEMA mtm_move CASCADE" };
     let sql = format!("DROP PUBLICATION IF EXISTS mtm_move; {what}");

@@ -18,7 +18,8 @@ const USED: &str = "SELECT pg_catalog.format('%I.%I', schemaname, sequencename),
 const UNUSED: &str = "SELECT name, (SELECT d.refobjid::regclass FROM pg_depend AS d \
        WHERE (d.classid, d.objid, d.deptype) = ('pg_class'::regclass, name::regclass, 'i')) \
      FROM pg_sequences, format('%I.%I', schemaname, sequencename) AS name \
-     WHERE last_value IS NULL AND schemaname <> 'mtm'";
+     WHERE last_value IS NULL AND schemaname <> 'mtm' AND NOT EXISTS (SELECT FROM pg_depend AS e \
+       WHERE (e.classid, e.objid, e.deptype) = ('pg_class'::regclass, name::regclass, 'e'))";
 
 /// Sets those that nobody has used since they were made or set. No view shows where they stand, and `pg_dump`
 /// takes too long for writers to wait.

@@ -76,6 +76,8 @@ pub(super) struct Sides {
     pub(super) programs: PathBuf,
     /// What ordinary roles have written may run as a superuser.
     pub(super) trusted: bool,
+    /// Data that cannot come along may stay behind.
+    pub(super) leaves_behind: bool,
 }
 
 impl Sides {
@@ -89,7 +91,7 @@ impl Sides {
         let oid = old.one(oid, &[]).context("could not ask the old side")?;
         let slot = format!("mtm_move_{}", oid.parse::<u32>().context("unexpected answer")?);
         let (from, to, programs) = (from.to_owned(), to.to_owned(), programs.to_owned());
-        Ok(Self { old, new, from, to, slot, programs, trusted })
+        Ok(Self { old, new, from, to, slot, programs, trusted, leaves_behind: false })
     }
 
     /// The same two for a move in the other direction.

@@ -89,6 +89,15 @@ fn close(sides: &Sides, way: Way) -> Result<()> {
     ensure!(arrived.is_some(), "the other side is too far behind; {GOES_ON}. Run this again");
     // The servers end the hold if all this takes too long.
     objects.bring_changes().context(GOES_ON)?;
+    let unread = format!(
+        "SELECT count(*) FROM pg_largeobject_metadata AS m WHERE NOT {}",
+        super::large_objects::READABLE
+    );
+    ensure!(
+        sides.leaves_behind
+            || hold.session.ask(&unread).context(GOES_ON)?.iter().flatten().eq(["0"]),
+        "the role of --from may not read some large objects; {GOES_ON}. Grant that, or say --leave-behind"
+    );
     // Whoever changes the schema from here on waits, or changes what nobody will use.
     schema::compare(sides, &[]).context(GOES_ON)?;
     let count = format!("SELECT pg_catalog.count(*) FROM {}", rows::unpublished());

@@ -108,6 +108,7 @@ fn for_major(major: u32, text: &str) -> String {
     let words = [
         "postgresql-{}",
         "postgresql/{}/",
+        "pg={}\n",
         "pg_ctlcluster {} ",
         "PostgreSQL {} server",
         "localhost/multimaster:{}",

@@ -139,10 +139,13 @@ pub(super) unsafe fn concerns_others(
 pub(super) unsafe fn changes_schema(stmt: *mut pg_sys::Node) -> bool {
     // SAFETY: the caller's promise; it is read as what its tag says.
     unsafe {
+        let is_idle = || {
+            tag(stmt) == NodeTag::T_DropStmt && drops_nothing(stmt.cast())
+                || concerns_nobody(stmt)
+                || does_nothing(stmt)
+        };
         matches!(scope(command_tag(stmt)), Scope::Everywhere)
-            && !(tag(stmt) == NodeTag::T_DropStmt && drops_nothing(stmt.cast()))
-            && !concerns_nobody(stmt)
-            && !does_nothing(stmt)
+            && !is_idle()
             && local_statements::reach(stmt) != Reach::Here
     }
 }

@@ -131,11 +131,9 @@ pub(super) unsafe fn skips_statement(
         refuse("what all nodes have");
     }
     // SAFETY: the caller's promise.
-    if in_function
-        && !writes
-        && !super::temporary_in_scripts::has_scratch()
-        && unsafe { capture::changes_schema((*pstmt).utilityStmt) }
-    {
+    let is_temporary =
+        in_function && !writes && unsafe { capture::changes_schema((*pstmt).utilityStmt) };
+    if is_temporary && !super::temporary_in_scripts::has_scratch() {
         // The server refuses temporary tables here, but no types. The next user's statements would find them first.
         crate::report::error(
             pgrx::PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,

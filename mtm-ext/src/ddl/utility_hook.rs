@@ -152,19 +152,8 @@ unsafe extern "C-unwind" fn before(
     let part = context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND;
     let derived = in_script || part && !imported;
     if !origin && !applying {
-        let is_past = writes_past_cluster::is_past();
         // SAFETY: the server's arguments.
-        let mut number =
-            if is_past && !derived { unsafe { check_rights(pstmt, query, imported) } } else { 0 };
-        let may_write = || is_past && writes_past_cluster::may_write();
-        // SAFETY: the server's argument.
-        if number == 0
-            && unsafe { create_table_as::may_create((*pstmt).utilityStmt) }
-            && of_nodes::is_in_cluster()
-            && !may_write()
-        {
-            number = statement_stack::begin(Running::default());
-        }
+        let number = unsafe { watch_unsent(pstmt, query, derived, imported) };
         // SAFETY: the server's arguments.
         let hashed = unsafe { shared_objects::before(pstmt, query) };
         return Begun { pstmt: hashed.unwrap_or(pstmt), number, ..nothing };
@@ -224,6 +213,29 @@ unsafe extern "C-unwind" fn before(
         course,
         number: statement_stack::begin(running),
         origin: origin && !derived,
+    }
+}
+
+/// Before a statement of which the peers hear nothing. Returns its number if it is to be looked at afterwards.
+unsafe fn watch_unsent(
+    pstmt: *const pg_sys::PlannedStmt,
+    query: *const c_char,
+    derived: bool,
+    imported: bool,
+) -> u64 {
+    let is_past = writes_past_cluster::is_past();
+    // SAFETY: the caller hands on the server's arguments.
+    unsafe {
+        let number = if is_past && !derived { check_rights(pstmt, query, imported) } else { 0 };
+        let may_write = || is_past && writes_past_cluster::may_write();
+        if number == 0
+            && create_table_as::may_create((*pstmt).utilityStmt)
+            && of_nodes::is_in_cluster()
+            && !may_write()
+        {
+            return statement_stack::begin(Running::default());
+        }
+        number
     }
 }
 

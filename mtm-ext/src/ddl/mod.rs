@@ -108,7 +108,6 @@ pub(crate) use owned_objects::drops_owned;
 pub(crate) use retry_without_functions::check_complete;
 pub(crate) use revoked_rights::with_schema;
 pub(crate) use session::{mark_replicable, replicates, share};
-pub(crate) use side_effects::check_setval;
 pub(crate) use skip_statement::{
     failed as failed_statement, replay_begins, tries_without_functions,
 };

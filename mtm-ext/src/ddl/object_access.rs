@@ -61,7 +61,7 @@ extern "C-unwind" fn note(
                 super::watched::refuse_in_repair("the position of a sequence");
                 writes_past_cluster::writes();
             } else {
-                side_effects::check_setval();
+                super::watched::check_setval();
             }
         }
         large_objects::called(object);

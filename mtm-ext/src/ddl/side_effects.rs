@@ -153,10 +153,3 @@ pub(super) fn check_truncate(table: pg_sys::Oid) {
         refuse(&format!("rows of table \"{}\"", sqlrun::relation_name(table)));
     }
 }
-
-/// A function calls `setval()`.
-pub(crate) fn check_setval() {
-    if applying::execution() == Execution::Schema {
-        refuse("the position of a sequence");
-    }
-}

@@ -62,6 +62,13 @@ pub(crate) fn refuse_in_repair(what: &str) {
     }
 }
 
+/// A function calls `setval()`.
+pub(crate) fn check_setval() {
+    if applying::execution() == Execution::Schema {
+        refuse("the position of a sequence");
+    }
+}
+
 /// The ERROR for a function that changes this.
 pub(crate) fn refuse(what: &str) -> ! {
     let (caller, hint) = match applying::running() {

@@ -357,7 +357,7 @@ fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
         crate::ddl::watched::refuse_in_repair("the position of a sequence");
         writes_past_cluster::writes();
     }
-    crate::ddl::check_setval();
+    crate::ddl::watched::check_setval();
     let is_shared = replicates() && is_permanent_sequence(sequence);
     let used = if is_shared { moves_on(sequence, at) } else { None };
     // Checks permission and limits, and sets what currval() returns.

@@ -118,6 +118,7 @@ unsafe fn checks_foreign_key(desc: *const pg_sys::QueryDesc) -> bool {
     }
 }
 
+#[pgrx::pg_guard]
 unsafe extern "C-unwind" fn visit(node: *mut pg_sys::PlanState, context: *mut c_void) -> bool {
     // SAFETY: a node of a plan that is about to run. On its first call the server takes from this
     // field what it calls from then on.

@@ -82,7 +82,9 @@ pub(super) unsafe fn watch(desc: *mut pg_sys::QueryDesc) {
     }
 }
 
-/// Watches all but plans that give new rows. For these it finds who takes them, since it may not raise an ERROR.
+/// Watches all but plans that give new rows. For these it finds who takes them. The server's walker calls it, and raises an
+/// ERROR when the stack is too deep.
+#[pgrx::pg_guard]
 unsafe extern "C-unwind" fn visit(node: *mut pg_sys::PlanState, inserts: *mut c_void) -> bool {
     // SAFETY: a node of a plan that is about to run, and the list of `watch`.
     unsafe {

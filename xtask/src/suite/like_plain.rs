@@ -18,6 +18,7 @@ checks!("like_plain":
     failed_schema_changes,
     random_transactions,
     refused_change_leaves_no_role,
+    endless_recursion_is_an_error,
 );
 
 /// A plain server beside the cluster, for as long as a check runs.
@@ -286,4 +287,27 @@ fn refused_change_leaves_no_role(a: &Arena) -> Result<()> {
     }
     a.expect("SELECT count(*) FROM lp_private.t", "20")?;
     a.run(1, "DROP SCHEMA lp_private CASCADE; DROP OWNED BY lp_app; DROP ROLE lp_app").map(drop)
+}
+
+/// The stack ends at another place with each limit, also within our hooks.
+fn endless_recursion_is_an_error(a: &Arena) -> Result<()> {
+    let session = a.on(1)?;
+    session.run(
+        "CREATE TABLE lp_deep (id int PRIMARY KEY, v int); INSERT INTO lp_deep VALUES (1, 0);
+         CREATE FUNCTION lp_again() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN EXECUTE current_setting('lp.again'); RETURN NULL; END $$;
+         CREATE TRIGGER again AFTER INSERT OR UPDATE ON lp_deep EXECUTE FUNCTION lp_again()",
+    )?;
+    for statement in [
+        "INSERT INTO lp_deep VALUES (1) ON CONFLICT DO NOTHING",
+        "UPDATE lp_deep SET v = v + 1 WHERE id IN (SELECT id FROM lp_deep FOR UPDATE)",
+        "CREATE TABLE IF NOT EXISTS lp_made (); ALTER TABLE lp_made SET (fillfactor = 50); UPDATE lp_deep SET v = 1",
+    ] {
+        for kilobytes in 100..120 {
+            session
+                .run(&format!("SET max_stack_depth = {kilobytes}; SET lp.again = '{statement}'"))?;
+            let refused = session.refused("UPDATE lp_deep SET v = 1")?;
+            ensure!(refused.state == "54001", "{statement} with {kilobytes} kB: {refused}");
+        }
+    }
+    a.run(1, "DROP TABLE lp_deep; DROP FUNCTION lp_again").map(drop)
 }

@@ -3,7 +3,7 @@
 
 use super::applying::{self, Execution};
 use super::describe;
-use crate::pg::xact;
+use crate::pg::{catalog, xact};
 use crate::report;
 use crate::transaction::statement_hooks;
 use pgrx::pg_sys::{self, Oid};
@@ -19,7 +19,11 @@ thread_local! {
 
 /// A function is about to be called.
 pub(super) fn called(function: Oid) {
-    if function.to_u32() < pg_sys::FirstNormalObjectId || !xact::is_applying() {
+    if function.to_u32() < pg_sys::FirstGenbkiObjectId || !xact::is_applying() {
+        return;
+    }
+    refuse_validator(function);
+    if function.to_u32() < pg_sys::FirstNormalObjectId {
         return;
     }
     let Some(kind) = Kind::of(function) else { return };
@@ -44,6 +48,33 @@ pub(super) fn called(function: Oid) {
             "multimaster: this worker has called functions for another role, and leaves this one to a new worker",
             "",
             "A function with a path of its own needs none: ALTER FUNCTION ... SET search_path = ..., pg_temp.",
+        );
+    }
+}
+
+/// A language's validator compiles any function with its caller's path, even one that has a path of its own. The server
+/// does not report its own call of it.
+fn refuse_validator(function: Oid) {
+    const LANGUAGES: u32 = 2612;
+    /// `lanvalidator`.
+    const VALIDATOR: i16 = 8;
+    // SAFETY: look-ups inside a transaction; the column has OIDs.
+    let is_validator = unsafe {
+        pg_sys::get_func_rettype(function) == pg_sys::VOIDOID
+            && catalog::scan(
+                LANGUAGES.into(),
+                None,
+                [(VALIDATOR, function)],
+                core::ptr::null_mut(),
+                |_| true,
+            )
+    };
+    if is_validator {
+        report::error(
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            "cannot call the validator of a language for another node",
+            "This process serves other roles, too.",
+            "",
         );
     }
 }

@@ -108,7 +108,8 @@ fn no_function_is_kept_as_another_role_had_it(a: &Arena) -> Result<()> {
            $$ BEGIN IF current_user <> 'ots_first' THEN RAISE 'called as %', current_user; END IF; RETURN true; END $$;
          CREATE DOMAIN text AS pg_catalog.text CHECK (looks());
          CREATE FUNCTION key(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = ots_first, pg_catalog AS
-           $$ BEGIN PERFORM plpgsql_validator('public.ots_common()'::regprocedure); RETURN $1; END $$;
+           $$ BEGIN IF $1 > 0 THEN PERFORM public.ots_common(); ELSE PERFORM plpgsql_validator('public.ots_common()'::regprocedure); END IF;
+              RETURN $1; END $$;
          CREATE TABLE t (id int PRIMARY KEY); CREATE INDEX ON t (key(id)); SET search_path = ots_first, pg_catalog",
     )?;
     for round in 1..=3 {
@@ -120,6 +121,8 @@ fn no_function_is_kept_as_another_role_had_it(a: &Arena) -> Result<()> {
             a.run(1, "ALTER TABLE ots_later ADD c text DEFAULT ots_common(); ALTER TABLE ots_later DROP c")?;
         }
     }
+    let refused = session.refused("INSERT INTO t (id) VALUES (0)")?;
+    ensure!(refused.message.contains("validator"), "{refused}");
     a.run(1, "DROP TABLE ots_later, ots_first.t; DROP FUNCTION ots_common").map(drop)
 }
 

@@ -10,8 +10,8 @@ use crate::torture::dice::Dice;
 use anyhow::{Context, Result, ensure};
 use mtm_node::definitions;
 
-/// Pairs that are run each time: a minute's worth.
-const PAIRS: std::ops::RangeInclusive<u64> = 1..=50;
+/// Pairs that are run each time: two minutes' worth.
+const PAIRS: std::ops::RangeInclusive<u64> = 1..=100;
 
 const BEFORE: &str = "
     CREATE SCHEMA sr_other; GRANT ALL ON SCHEMA sr_other TO PUBLIC; SET search_path = sr;

@@ -34,6 +34,7 @@ checks!("row_waits":
     foreign_keys_wait_on_both_sides,
     rows_without_a_key,
     keys_of_enums,
+    a_value_that_is_reached_on_many_ways,
 );
 
 fn table(a: &Arena, name: &str) -> Result<()> {
@@ -583,4 +584,14 @@ fn keys_of_enums(a: &Arena) -> Result<()> {
     let got = while_waits(a, 2, &two, update, || Ok(one.run("COMMIT").map(drop)?))??;
     ensure!(flat(&got) == "2", "{}", flat(&got));
     Ok(())
+}
+
+/// Whether it comes from a sequence is looked for in the plan, which has 2^40 ways to it.
+fn a_value_that_is_reached_on_many_ways(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE rw_ways(id bigint PRIMARY KEY)")?;
+    let first = "SELECT g::bigint AS x FROM generate_series(1, 1) g".to_owned();
+    let query =
+        (0..40).fold(first, |below, _| format!("SELECT x + x AS x FROM ({below} OFFSET 0) s"));
+    a.run(1, &format!("INSERT INTO rw_ways {query}"))?;
+    a.expect("SELECT id = 1::bigint << 40 FROM rw_ways", "t")
 }

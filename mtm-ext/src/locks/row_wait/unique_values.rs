@@ -4,6 +4,7 @@
 //! which differ between nodes, and random ones. Where this errs, somebody is asked without need, or gets a 40001.
 
 use crate::pg::parse::{bytes, elements, tag};
+use core::cell::Cell;
 use pgrx::pg_sys::{self, NodeTag};
 
 /// Functions that give such values, in whatever schema.
@@ -22,11 +23,27 @@ const GENERATORS: [&[u8]; 11] = [
     b"uuid_generate_v4",
 ];
 
+/// So many parts of expressions are looked at for one value. A plan may reach them on more ways than can be walked, and
+/// be deeper in all than the stack.
+const MOST_STEPS: u32 = 200;
+
 /// Whether a plan gives only such values in a column, counted from 1. A null is one unless nulls are equal.
 ///
 /// # Safety
 /// The plan is live, or null.
 pub(super) unsafe fn gives(plan: *mut pg_sys::Plan, column: i16, equal_nulls: bool) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { gives_within(plan, column, equal_nulls, &Cell::new(MOST_STEPS)) }
+}
+
+/// # Safety
+/// As [`gives`].
+unsafe fn gives_within(
+    plan: *mut pg_sys::Plan,
+    column: i16,
+    equal_nulls: bool,
+    steps: &Cell<u32>,
+) -> bool {
     if plan.is_null() {
         return false;
     }
@@ -34,19 +51,29 @@ pub(super) unsafe fn gives(plan: *mut pg_sys::Plan, column: i16, equal_nulls: bo
     unsafe {
         let entries = elements::<pg_sys::TargetEntry>((*plan).targetlist);
         let entry = entries.into_iter().find(|entry| (**entry).resno == column);
-        entry.is_some_and(|entry| is_own(plan, (*entry).expr, equal_nulls))
+        entry.is_some_and(|entry| is_own(plan, (*entry).expr, equal_nulls, steps))
     }
 }
 
 /// # Safety
 /// An expression of this plan.
-unsafe fn is_own(plan: *mut pg_sys::Plan, value: *mut pg_sys::Expr, equal_nulls: bool) -> bool {
+unsafe fn is_own(
+    plan: *mut pg_sys::Plan,
+    value: *mut pg_sys::Expr,
+    equal_nulls: bool,
+    steps: &Cell<u32>,
+) -> bool {
+    if steps.replace(steps.get().saturating_sub(1)) == 0 {
+        return false;
+    }
     // SAFETY: a node is what its tag says.
     unsafe {
-        let same = |value: *mut pg_sys::Expr| is_own(plan, value, equal_nulls);
+        let same = |value: *mut pg_sys::Expr| is_own(plan, value, equal_nulls, steps);
         // Such as 'order-' || nextval('s').
         let one_of = |values: *mut pg_sys::List| {
-            elements::<pg_sys::Expr>(values).into_iter().any(|value| is_own(plan, value, true))
+            elements::<pg_sys::Expr>(values)
+                .into_iter()
+                .any(|value| is_own(plan, value, true, steps))
         };
         match tag(value) {
             NodeTag::T_NextValueExpr => true,
@@ -66,9 +93,11 @@ unsafe fn is_own(plan: *mut pg_sys::Plan, value: *mut pg_sys::Expr, equal_nulls:
                     ((*var).varno, (*var).varattno)
                 };
                 match of {
-                    pg_sys::OUTER_VAR => gives((*plan).lefttree, column, equal_nulls),
-                    pg_sys::INNER_VAR => gives((*plan).righttree, column, equal_nulls),
-                    _ => reads(plan, column, equal_nulls),
+                    pg_sys::OUTER_VAR => gives_within((*plan).lefttree, column, equal_nulls, steps),
+                    pg_sys::INNER_VAR => {
+                        gives_within((*plan).righttree, column, equal_nulls, steps)
+                    }
+                    _ => reads(plan, column, equal_nulls, steps),
                 }
             }
             _ => false,
@@ -80,13 +109,21 @@ unsafe fn is_own(plan: *mut pg_sys::Plan, value: *mut pg_sys::Expr, equal_nulls:
 ///
 /// # Safety
 /// The plan is live.
-unsafe fn reads(plan: *mut pg_sys::Plan, column: i16, equal_nulls: bool) -> bool {
+unsafe fn reads(
+    plan: *mut pg_sys::Plan,
+    column: i16,
+    equal_nulls: bool,
+    steps: &Cell<u32>,
+) -> bool {
     // SAFETY: the caller's promise; a node is what its tag says.
     unsafe {
         match tag(plan) {
-            NodeTag::T_SubqueryScan => {
-                gives((*plan.cast::<pg_sys::SubqueryScan>()).subplan, column, equal_nulls)
-            }
+            NodeTag::T_SubqueryScan => gives_within(
+                (*plan.cast::<pg_sys::SubqueryScan>()).subplan,
+                column,
+                equal_nulls,
+                steps,
+            ),
             NodeTag::T_ValuesScan => {
                 let rows = (*plan.cast::<pg_sys::ValuesScan>()).values_lists;
                 let Some(at) = usize::try_from(column).ok().and_then(|at| at.checked_sub(1)) else {
@@ -94,7 +131,9 @@ unsafe fn reads(plan: *mut pg_sys::Plan, column: i16, equal_nulls: bool) -> bool
                 };
                 elements::<pg_sys::List>(rows).into_iter().all(|row| {
                     let value = elements::<pg_sys::Expr>(row).get(at).copied();
-                    value.is_some_and(|value| is_own(plan, value, equal_nulls))
+                    value.is_some_and(|value| {
+                        is_own(plan, value, equal_nulls, &Cell::new(MOST_STEPS))
+                    })
                 })
             }
             _ => false,

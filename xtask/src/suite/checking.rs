@@ -272,7 +272,8 @@ fn wrong_input_is_refused(a: &Arena) -> Result<()> {
         ("SELECT 1 / (id - 3) FROM generate_series(1, 5) id", "22012"),
         ("COMMIT", "42P11"),
         ("SELECT * FROM chk_nothing", "42P01"),
-        ("SELECT set_config('transaction_read_only', 'off', true), chk_writes()", "25001"),
+        ("SELECT set_config('transaction_read_only', 'off', true), chk_writes()", "55P02"),
+        ("SELECT set_config('transaction_read_only', NULL, true), chk_writes()", "55P02"),
     ] {
         let refused =
             session.refused(&format!("SELECT mtm.check_query('{}')", query.replace('\'', "''")))?;

@@ -30,6 +30,7 @@ checks!("changed_names":
     tables_of_one_node_keep_to_themselves,
     naming_a_local_table_hides_nothing,
     nobody_borrows_the_right_to_write_locally,
+    nor_from_an_administrators_maintenance,
     tables_that_take_a_name_meanwhile,
     parts_of_local_tables_stay_local,
     rights_in_a_race,
@@ -535,4 +536,26 @@ fn rights_in_a_race(a: &Arena) -> Result<()> {
     }
     a.same("SELECT has_table_privilege('cn_racer', 'cn_race.l', 'SELECT')")?;
     a.run(1, "DROP SCHEMA cn_race CASCADE; DROP OWNED BY cn_racer; DROP ROLE cn_racer").map(drop)
+}
+
+/// The function gives the session another name, which the server takes back before the commit.
+fn nor_from_an_administrators_maintenance(a: &Arena) -> Result<()> {
+    let session = owner(a, "cn_upkeep")?;
+    let object = session.one("SELECT lo_from_bytea(0, 'aaaa')")?;
+    session.run(
+        "CREATE TABLE t (id int PRIMARY KEY);
+         CREATE FUNCTION g() RETURNS void LANGUAGE plpgsql AS $$ BEGIN EXECUTE coalesce(current_setting('cn.now', true), 'SELECT'); END $$;
+         CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN PERFORM cn_upkeep.g(); RETURN $1; END $$;
+         CREATE TABLE bait (id int PRIMARY KEY); INSERT INTO bait VALUES (1); CREATE INDEX ON bait (f(id))",
+    )?;
+    let admin = super::failing::admin(a, 2)?;
+    for what in [
+        "SET LOCAL application_name = x; INSERT INTO cn_upkeep.t VALUES (1)".to_owned(),
+        format!("SELECT lo_put({object}, 0, $$b$$)"),
+    ] {
+        let refused = admin.refused(&format!("SET cn.now = '{what}'; ANALYZE cn_upkeep.bait"))?;
+        ensure!(refused.state == "42501", "{what}: {refused}");
+    }
+    session.run(&format!("DROP TABLE bait; SELECT lo_unlink({object})"))?;
+    Ok(())
 }

@@ -58,11 +58,29 @@ pub fn application_name() -> String {
     }
 }
 
-/// Whether that is the session's `application_name`, without a copy of it.
+/// Whether that is the session's `application_name`, without a copy of it. A function that runs restricted cannot take
+/// the name away: the server gives it back before the commit.
 pub fn is_application(name: &core::ffi::CStr) -> bool {
-    // SAFETY: as above.
+    // SAFETY: a setting's value is null or a C string.
+    let is = |value: *const core::ffi::c_char| {
+        !value.is_null() && unsafe { core::ffi::CStr::from_ptr(value) } == name
+    };
+    // SAFETY: variables of this process. The setting is a text, and each level of its stack has the value from before.
     unsafe {
-        let set = pg_sys::application_name;
-        !set.is_null() && core::ffi::CStr::from_ptr(set) == name
+        is(pg_sys::application_name)
+            || pg_sys::InSecurityRestrictedOperation() && {
+                let first = (*NAME.with(|name| *name)).stack.as_ref();
+                core::iter::successors(first, |level| level.prev.as_ref())
+                    .any(|level| is(level.prior.val.stringval))
+            }
     }
+}
+
+thread_local! {
+    /// The server's description of that setting.
+    static NAME: *mut pg_sys::config_generic = {
+        // SAFETY: this process' own descriptions, whose names are C strings.
+        let is_it = |one: &*mut pg_sys::config_generic| unsafe { core::ffi::CStr::from_ptr((**one).name) } == c"application_name";
+        crate::pg::compat::settings().into_iter().find(is_it).expect("every server has it")
+    };
 }

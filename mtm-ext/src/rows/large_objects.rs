@@ -102,9 +102,9 @@ pub fn called(function: Oid) {
             noted.unseen.get_or_insert_with(wal::inserted);
         });
     }
-    // SAFETY: reads a variable of this process.
     if writes
         && writes_past_cluster::is_past()
+        // SAFETY: reads a variable of this process.
         && unsafe { pg_sys::InSecurityRestrictedOperation() }
     {
         // At the commit nobody knows any more that it was the function of a table's owner.

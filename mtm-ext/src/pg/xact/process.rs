@@ -61,8 +61,8 @@ pub fn application_name() -> String {
 /// Whether that is the session's `application_name`, without a copy of it. A function that runs restricted cannot take
 /// the name away: the server gives it back before the commit.
 pub fn is_application(name: &core::ffi::CStr) -> bool {
-    // SAFETY: a setting's value is null or a C string.
     let is = |value: *const core::ffi::c_char| {
+        // SAFETY: a setting's value is null or a C string.
         !value.is_null() && unsafe { core::ffi::CStr::from_ptr(value) } == name
     };
     // SAFETY: variables of this process. The setting is a text, and each level of its stack has the value from before.

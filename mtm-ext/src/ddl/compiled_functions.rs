@@ -1,58 +1,161 @@
-//! What a procedural language keeps of a function for the life of a process, such as the types of its variables. It finds
-//! them with the path of whoever calls first, and a worker serves one user after the other.
+//! What PL/pgSQL keeps of a function for the life of a process, such as the types of its variables. It finds them with the
+//! path and the settings of whoever calls first, and a worker serves one role after the other. So what was compiled for
+//! one is compiled anew for the next, as if each had a session of his own. The other trusted languages have an interpreter
+//! for each role.
 
 use super::applying::{self, Execution};
-use super::describe;
-use crate::pg::{catalog, xact};
+use super::retry_without_functions::{Kind, kind};
+use crate::pg::compat::server::{PLPGSQL_USE_COUNT, PLPGSQL_XMIN};
+use crate::pg::{catalog, rights, xact};
 use crate::report;
-use crate::transaction::statement_hooks;
-use pgrx::pg_sys::{self, Oid};
-use pgrx::{FromDatum, PgSqlErrorCode};
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use crate::rows::function_rights;
+use core::cell::{Cell, RefCell};
+use core::ffi::{c_ulong, c_void};
+use pgrx::PgSqlErrorCode;
+use pgrx::pg_sys::{self, FmgrHookEventType, Oid};
+use std::collections::HashMap;
+
+/// For whom a function is called.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Caller {
+    /// Whose statement it is.
+    session: Oid,
+    /// Whose table it is, also when its functions have the rights of nobody.
+    owner: Oid,
+    rights: Oid,
+}
+
+/// A function as PL/pgSQL keeps it, which never frees that, and for whom it was called: `None` is a session's own user.
+type Compiled = (*mut c_void, Option<Caller>);
 
 thread_local! {
-    /// The roles as which this worker has called functions that are not written in C, and in which transaction first. Such
-    /// a function has many ways to have another one compiled, and not all are reported.
-    static CALLERS: RefCell<BTreeMap<u32, u32>> = const { RefCell::new(BTreeMap::new()) };
+    static COMPILED: RefCell<HashMap<Oid, Vec<Compiled>>> = RefCell::new(HashMap::new());
+    /// The address of PL/pgSQL's handler.
+    static HANDLER: Cell<usize> = const { Cell::new(0) };
+}
+
+static mut PREVIOUS: pg_sys::fmgr_hook_type = None;
+
+/// Installs the hook.
+pub(super) fn init() {
+    // SAFETY: at library load nothing runs beside us.
+    unsafe {
+        PREVIOUS = pg_sys::fmgr_hook;
+        pg_sys::fmgr_hook = Some(hook);
+    }
+}
+
+/// Whether this process calls functions for several roles. A session does once it has compared tables.
+fn is_shared() -> bool {
+    xact::is_applying() || rights::has_acted_for_others()
+}
+
+/// Whether the server has to tell of calls of this function.
+pub(super) fn is_watched(function: Oid) -> bool {
+    is_shared() && matches!(kind(function), Kind::Other)
+}
+
+impl Caller {
+    fn current() -> Option<Self> {
+        // SAFETY: these read variables of this process.
+        unsafe {
+            let is_other = xact::is_applying() || pg_sys::InSecurityRestrictedOperation();
+            is_other.then(|| Self {
+                session: rights::outer_role(),
+                owner: function_rights::last_owner(),
+                rights: pg_sys::GetUserId(),
+            })
+        }
+    }
+}
+
+/// A plain frame: errors of other hooks pass through it as they are.
+unsafe extern "C-unwind" fn hook(
+    event: FmgrHookEventType::Type,
+    function: *mut pg_sys::FmgrInfo,
+    argument: *mut pg_sys::Datum,
+) {
+    // SAFETY: set once at load; the server's arguments.
+    unsafe {
+        if is_shared() {
+            watch(event, function);
+        }
+        if let Some(previous) = PREVIOUS {
+            previous(event, function, argument);
+        }
+    }
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn watch(event: FmgrHookEventType::Type, function: *mut pg_sys::FmgrInfo) {
+    // SAFETY: the server's argument.
+    let function = unsafe { &*function };
+    let (address, compiled) = (function.fn_addr.map_or(0, |f| f as usize), function.fn_extra);
+    if event == FmgrHookEventType::FHET_START {
+        find_handler();
+    }
+    if address != HANDLER.get() {
+        return;
+    }
+    let caller = Caller::current();
+    COMPILED.with_borrow_mut(|all| {
+        let known = all.entry(function.fn_oid).or_default();
+        if event == FmgrHookEventType::FHET_START {
+            // SAFETY: each of them is what the handler has left in a call.
+            known.retain(|(compiled, whose)| *whose == caller || !unsafe { outdate(*compiled) });
+        } else if !compiled.is_null() && !known.contains(&(compiled, caller)) {
+            known.push((compiled, caller));
+        }
+    });
+}
+
+fn find_handler() {
+    if HANDLER.get() != 0 {
+        return;
+    }
+    let (library, name) = (c"$libdir/plpgsql", c"plpgsql_call_handler");
+    // SAFETY: C strings; every server has this library.
+    let handler = unsafe {
+        pg_sys::load_external_function(library.as_ptr(), name.as_ptr(), true, core::ptr::null_mut())
+    };
+    HANDLER.set(handler as usize);
+}
+
+/// Makes PL/pgSQL take the function for one that was replaced since. Not while it runs: then the call comes from within,
+/// as it may in one session.
+///
+/// # Safety
+/// A `PLpgSQL_function`.
+unsafe fn outdate(compiled: *mut c_void) -> bool {
+    // SAFETY: the caller's promise; the server's header says where these fields are.
+    unsafe {
+        let is_idle = compiled.byte_add(PLPGSQL_USE_COUNT).cast::<c_ulong>().read() == 0;
+        if is_idle {
+            let version = compiled.byte_add(PLPGSQL_XMIN).cast::<pg_sys::TransactionId>();
+            version.write(pg_sys::InvalidTransactionId);
+        }
+        is_idle
+    }
 }
 
 /// A function is about to be called.
 pub(super) fn called(function: Oid) {
-    if function.to_u32() < pg_sys::FirstGenbkiObjectId || !xact::is_applying() {
+    if function.to_u32() < pg_sys::FirstGenbkiObjectId || !is_shared() {
         return;
     }
-    refuse_validator(function);
-    if function.to_u32() < pg_sys::FirstNormalObjectId {
-        return;
+    if Caller::current().is_some() {
+        refuse_validator(function);
     }
-    let Some(kind) = Kind::of(function) else { return };
-    // SAFETY: reads a variable of this process.
-    let (role, transaction) =
-        (unsafe { pg_sys::GetUserId() }.to_u32(), statement_hooks::transaction());
-    let had_others = CALLERS.with_borrow_mut(|callers| {
-        if kind != Kind::C {
-            callers.entry(role).or_insert(transaction);
-        }
-        callers.iter().any(|(other, first)| *other != role && *first != transaction)
-    });
-    if applying::execution() == Execution::Nothing {
-        return;
-    }
-    // Whatever it leaves here is not for the next user.
-    applying::note_session();
-    // No function can catch this, and the origin tries again with another worker.
-    if had_others && kind == Kind::Compiled && !applying::replays() {
-        report::fatal(
-            PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
-            "multimaster: this worker has called functions for another role, and leaves this one to a new worker",
-            "",
-            "A function with a path of its own needs none: ALTER FUNCTION ... SET search_path = ..., pg_temp.",
-        );
+    if function.to_u32() >= pg_sys::FirstNormalObjectId
+        && xact::is_applying()
+        && applying::execution() != Execution::Nothing
+    {
+        // Whatever it leaves here is not for the next user.
+        applying::note_session();
     }
 }
 
-/// A language's validator compiles any function with its caller's path, even one that has a path of its own. The server
+/// A language's validator compiles any function with its caller's path, and nobody is told where that is kept. The server
 /// does not report its own call of it.
 fn refuse_validator(function: Oid) {
     const LANGUAGES: u32 = 2612;
@@ -76,54 +179,5 @@ fn refuse_validator(function: Oid) {
             "This process serves other roles, too.",
             "",
         );
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    /// No user has written it.
-    C,
-    /// It finds its names anew for each path, or has a path of its own.
-    Independent,
-    /// It keeps what it has found with the first path.
-    Compiled,
-}
-
-impl Kind {
-    fn of(function: Oid) -> Option<Self> {
-        /// Languages that come with the server.
-        const INTERNAL: u32 = 12;
-        const C: u32 = 13;
-        const SQL: u32 = 14;
-        let cache = pg_sys::SysCacheIdentifier::PROCOID as i32;
-        // SAFETY: a cache look-up inside a transaction; the row is read before it is given back. Its settings are an array
-        // of texts.
-        unsafe {
-            let row = pg_sys::SearchSysCache1(cache, function.into());
-            let language = row
-                .as_ref()
-                .map(|_| (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_proc>()).prolang)?;
-            let has_path = || {
-                let settings = describe::value(cache, row, pg_sys::Anum_pg_proc_proconfig as i16);
-                let settings = settings.and_then(|settings| {
-                    pgrx::Array::<&[u8]>::from_polymorphic_datum(
-                        settings,
-                        false,
-                        pg_sys::TEXTARRAYOID,
-                    )
-                });
-                settings.is_some_and(|settings| {
-                    settings.iter().flatten().any(|one| one.starts_with(b"search_path="))
-                })
-            };
-            let kind = match language.to_u32() {
-                INTERNAL | C => Self::C,
-                SQL => Self::Independent,
-                _ if has_path() => Self::Independent,
-                _ => Self::Compiled,
-            };
-            pg_sys::ReleaseSysCache(row);
-            Some(kind)
-        }
     }
 }

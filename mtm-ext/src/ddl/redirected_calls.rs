@@ -37,6 +37,7 @@ static mut PREVIOUS_NEEDS: pg_sys::needs_fmgr_hook_type = None;
 unsafe extern "C-unwind" fn keep_whole(function: pg_sys::Oid) -> bool {
     if super::retry_without_functions::is_silent(function)
         || super::replay_timeout::is_timed(function)
+        || super::compiled_functions::is_watched(function)
     {
         return true;
     }

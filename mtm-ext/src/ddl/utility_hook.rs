@@ -29,6 +29,7 @@ pub(crate) fn init() {
         pg_sys::ProcessUtility_hook = Some(process_utility);
     }
     object_access::init();
+    super::compiled_functions::init();
     super::remote_functions::init();
     redirected_calls::init();
 }

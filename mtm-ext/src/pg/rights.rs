@@ -1,6 +1,7 @@
 //! Who the session's user is, and what he may do.
 
 use core::ffi::CStr;
+use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use pgrx::IntoDatum;
 use pgrx::pg_sys::{self, Oid};
 
@@ -60,6 +61,14 @@ pub unsafe fn function(schema: Oid, name: &CStr, arguments: &[Oid]) -> Oid {
     }
 }
 
+/// See [`has_acted_for_others`].
+static FOR_OTHERS: AtomicBool = AtomicBool::new(false);
+
+/// Whether we have made this process act, confined, as another role than the server's own.
+pub fn has_acted_for_others() -> bool {
+    FOR_OTHERS.load(Relaxed)
+}
+
 /// As whom this process acts at a moment.
 #[derive(Clone, Copy, Debug)]
 pub struct User(Oid, i32);
@@ -75,6 +84,11 @@ impl User {
 
     /// Acts as this one from now on. The end of a transaction that fails does the same.
     pub fn resume(self) {
+        if self.security_context() & pg_sys::SECURITY_RESTRICTED_OPERATION != 0
+            && self.0.to_u32() != pg_sys::BOOTSTRAP_SUPERUSERID
+        {
+            FOR_OTHERS.store(true, Relaxed);
+        }
         // SAFETY: what was so before.
         unsafe { pg_sys::SetUserIdAndSecContext(self.0, self.1) };
     }

@@ -47,6 +47,8 @@ thread_local! {
     static NEEDY: RefCell<HashMap<pg_sys::Oid, u64>> = RefCell::new(HashMap::new());
     /// The table whose functions may be called now, or were last, if its owner's path lacks something.
     static LAST: Cell<Option<pg_sys::Oid>> = const { Cell::new(None) };
+    /// The owner whose path was asked for last.
+    static OWNER: Cell<pg_sys::Oid> = const { Cell::new(pg_sys::InvalidOid) };
     /// Whether functions of users may be called now; after an ERROR, whether they could.
     static CALLS: Cell<bool> = const { Cell::new(false) };
     /// Whether functions were to be called that this process leaves to others.
@@ -231,7 +233,13 @@ pub(crate) fn is_worth_another_try(sqlstate: &[u8; 5]) -> bool {
     })
 }
 
+/// The owner of the table whose functions are called, or were last.
+pub(crate) fn last_owner() -> pg_sys::Oid {
+    OWNER.get()
+}
+
 fn with_path(owner: pg_sys::Oid, work: impl FnOnce(&Path)) {
+    OWNER.set(owner);
     let changes = CHANGES.load(Relaxed);
     KNOWN.with_borrow_mut(|known| {
         if known.get(&owner).is_none_or(|path| path.changes != changes) {

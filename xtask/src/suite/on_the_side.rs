@@ -27,6 +27,7 @@ checks!("on_the_side":
     no_temporary_type_is_left_for_the_next,
     no_write_gets_past_a_trigger,
     no_function_is_kept_as_another_role_had_it,
+    nor_between_indexes,
     tables_of_others_stay_common,
     types_within_types,
 );
@@ -124,6 +125,41 @@ fn no_function_is_kept_as_another_role_had_it(a: &Arena) -> Result<()> {
     let refused = session.refused("INSERT INTO t (id) VALUES (0)")?;
     ensure!(refused.message.contains("validator"), "{refused}");
     a.run(1, "DROP TABLE ots_later, ots_first.t; DROP FUNCTION ots_common").map(drop)
+}
+
+/// The same where no process ends in between: in one transaction, on a node that catches up, and in a comparison.
+fn nor_between_indexes(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_early")?;
+    a.run(
+        1,
+        "CREATE FUNCTION ots_shared(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ DECLARE v text; BEGIN v := 'x'; RETURN $1; END $$;
+         CREATE TABLE ots_indexed (id int PRIMARY KEY); CREATE INDEX ON ots_indexed (ots_shared(id))",
+    )?;
+    // A new session calls the superuser's index first, so that the function is compiled for him on the origin. The others
+    // get no row for that.
+    let both = |id: i32| {
+        let insert = format!(
+            "SELECT ots_shared({id}); INSERT INTO ots_early.t VALUES ({id}); INSERT INTO ots_indexed VALUES ({id})"
+        );
+        a.run(1, &insert).map(drop)
+    };
+    session.run(
+        "CREATE FUNCTION looks() RETURNS bool LANGUAGE plpgsql AS
+           $$ BEGIN IF current_user <> 'ots_early' THEN RAISE 'called as %', current_user; END IF; RETURN true; END $$;
+         CREATE DOMAIN text AS pg_catalog.text CHECK (looks());
+         CREATE FUNCTION key(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = ots_early, pg_catalog AS
+           $$ BEGIN RETURN public.ots_shared($1); END $$;
+         CREATE TABLE t (id int PRIMARY KEY); CREATE INDEX ON t (key(id));
+         CREATE INDEX ON t (id) WHERE key(1) = 1",
+    )?;
+    both(1)?;
+    without_three(a, || both(2))?;
+    a.expect("SELECT count(*) FROM pg_index WHERE indrelid = 'ots_indexed'::regclass AND indisvalid", "2")?;
+    let comparing = a.on(2)?;
+    comparing.run("SELECT * FROM mtm.compare('ots_early.t')")?;
+    comparing.run("SELECT ots_shared(3)")?;
+    a.run(1, "DROP TABLE ots_indexed, ots_early.t; DROP FUNCTION ots_shared").map(drop)
 }
 
 /// Names in a value are looked for with the server's rights. No check of a domain runs meanwhile, also when constraints

@@ -34,6 +34,7 @@
 #include "optimizer/planner.h"
 #include "parser/parse_utilcmd.h"
 #include "partitioning/partdesc.h"
+#include "plpgsql.h"
 #include "postmaster/bgwriter.h"
 #include "postmaster/interrupt.h"
 #include "replication/decode.h"
@@ -43,6 +44,7 @@
 #include "storage/lwlock.h"
 #include "storage/pmsignal.h"
 #include "storage/predicate.h"
+#include "tcop/pquery.h"
 #include "tcop/tcopprot.h"
 #include "tcop/utility.h"
 #include "utils/datum.h"
@@ -86,6 +88,13 @@ main(void)
 	SHOW("CONPERIOD", "i16", Anum_pg_constraint_conperiod);
 #else
 	SHOW("CONPERIOD", "i16", 0);
+#endif
+#if PG_VERSION_NUM >= 180000
+	SHOW("PLPGSQL_XMIN", "usize", offsetof(PLpgSQL_function, cfunc.fn_xmin));
+	SHOW("PLPGSQL_USE_COUNT", "usize", offsetof(PLpgSQL_function, cfunc.use_count));
+#else
+	SHOW("PLPGSQL_XMIN", "usize", offsetof(PLpgSQL_function, fn_xmin));
+	SHOW("PLPGSQL_USE_COUNT", "usize", offsetof(PLpgSQL_function, use_count));
 #endif
 	SHOW("STATISTICS", "u32", StatisticExtRelationId);
 	SHOW("STATISTICS_NAME", "usize", offsetof(FormData_pg_statistic_ext, stxname));

@@ -102,6 +102,7 @@ fn in_c(kind: &str) -> String {
     match name.rsplit("::").next().unwrap_or(name) {
         "c_char" => "char",
         "c_int" => "int",
+        "c_long" => "long",
         "c_void" => "void",
         "usize" => "size_t",
         "isize" => "ssize_t",

@@ -33,6 +33,8 @@ pub static RECEIVER_LINES: GucSetting<bool> = GucSetting::<bool>::new(true);
 pub static GROUP_COMMITS: GucSetting<bool> = GucSetting::<bool>::new(true);
 /// How often a commit is tried again that failed for no reason of its own (specs/adr/0309).
 pub static COMMIT_RETRIES: GucSetting<i32> = GucSetting::<i32>::new(3);
+/// How often a single statement is executed again whose commit was refused for a conflict (specs/adr/0314).
+pub static STATEMENT_RETRIES: GucSetting<i32> = GucSetting::<i32>::new(5);
 /// Tell the others of a commit before its record is flushed here (specs/adr/0009).
 pub static EARLY_DECISIONS: GucSetting<bool> = GucSetting::<bool>::new(false);
 /// Wait for rows that transactions of other nodes have changed or locked.
@@ -134,6 +136,16 @@ pub fn init() {
         c"How often a commit is tried again that failed because a node left or came.",
         c"",
         &COMMIT_RETRIES,
+        0,
+        100,
+        GucContext::Userset,
+        GucFlags::default(),
+    );
+    GucRegistry::define_int_guc(
+        c"multimaster.statement_retries",
+        c"How often a statement outside of BEGIN is executed again after a conflict with another node.",
+        c"",
+        &STATEMENT_RETRIES,
         0,
         100,
         GucContext::Userset,

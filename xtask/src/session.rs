@@ -232,6 +232,19 @@ impl Session {
         limited(self.limit, self.client.execute(sql, parameters))
     }
 
+    /// Runs one statement in the extended protocol; the integers in its first column, which come in binary.
+    ///
+    /// # Errors
+    /// The server's error.
+    pub fn integers(
+        &self,
+        sql: &str,
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<i32>, SqlError> {
+        let rows = limited(self.limit, self.client.query(sql, parameters))?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+
     /// Prepares `sql` once and executes it for every parameter without waiting in between: an
     /// extended-protocol pipeline.
     ///

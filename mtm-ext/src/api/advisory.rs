@@ -17,6 +17,9 @@ const fn of_pair(high: i32, low: i32) -> Key {
 fn take(ours: Ours, key: Key, bits: i32) -> bool {
     require_right(ours, bits);
     let (mode, span) = how(bits);
+    if span == crate::locks::advisory::Span::Session {
+        crate::transaction::single_statement::not_again();
+    }
     advisory::lock(key, mode, span, matches!(ours, Ours::Lock | Ours::LockPair))
 }
 

@@ -64,6 +64,7 @@ extern "C-unwind" fn note(
                 super::watched::check_setval();
             }
         }
+        crate::transaction::single_statement::calls(object);
         large_objects::called(object);
         super::compiled_functions::called(object);
         super::replay_timeout::prepared(object);

@@ -4,6 +4,7 @@ use super::commit_timeout::{self, Expired};
 use crate::counters::End;
 use crate::pg::proc;
 use crate::pg::shmem::{self, RefusalCopy};
+use crate::transaction::statement_retry;
 use crate::{cluster, machine};
 use mtm_core::{Gid, NodeId, NodeSet};
 use mtm_generations::NodeStatus;
@@ -30,6 +31,16 @@ impl Cause {
                 true
             }
             Self::Refused(_) | Self::LostPeers(_) => false,
+        }
+    }
+
+    /// Whether its statement may find something else if it is executed again. A value that another node has already is
+    /// one that `ON CONFLICT` has not seen.
+    fn may_end_otherwise(&self) -> bool {
+        match self {
+            Self::LostConflict(_) | Self::LostPeers(_) => true,
+            Self::Refused(refusal) => [b"40001", b"23505", b"23P01"].contains(&&refusal.sqlstate),
+            Self::LostName(_) | Self::Expired(_) | Self::Interrupted => false,
         }
     }
 
@@ -61,6 +72,9 @@ pub(super) fn raise_rolled_back(gid: Gid, cause: Option<Cause>) -> ! {
     shmem::counters().ended(if conflict { End::Conflict } else { End::RolledBack });
     if let Some(winner) = cause.as_ref().and_then(winner) {
         shmem::counters().lost(winner);
+    }
+    if cause.as_ref().is_none_or(Cause::may_end_otherwise) && !proc::interrupted() {
+        statement_retry::instead_of_error();
     }
     match cause {
         Some(Cause::Refused(refusal)) => raise_refusal(gid, &refusal),

@@ -67,6 +67,19 @@ pub fn takes(function: u32) -> bool {
     CALLS.iter().any(|(theirs, ..)| *theirs == function)
 }
 
+/// Whether this is one of the server's functions that take or release advisory locks of the session.
+pub fn is_for_session(function: u32) -> bool {
+    const RELEASE: [u32; 5] = [
+        pg_sys::F_PG_ADVISORY_UNLOCK_INT8,
+        pg_sys::F_PG_ADVISORY_UNLOCK_SHARED_INT8,
+        pg_sys::F_PG_ADVISORY_UNLOCK_INT4_INT4,
+        pg_sys::F_PG_ADVISORY_UNLOCK_SHARED_INT4_INT4,
+        pg_sys::F_PG_ADVISORY_UNLOCK_ALL,
+    ];
+    RELEASE.contains(&function)
+        || CALLS.iter().any(|(theirs, _, bits)| *theirs == function && bits & TRANSACTION == 0)
+}
+
 /// Puts our function in the place of the server's, if it is one that takes an advisory lock.
 ///
 /// # Safety

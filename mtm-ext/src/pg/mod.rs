@@ -15,6 +15,7 @@ pub mod conn;
 pub mod connecting;
 pub mod control_file;
 mod dns;
+pub mod held_answer;
 pub mod lockwait;
 pub mod next_hook;
 pub mod parse;

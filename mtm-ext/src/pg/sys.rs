@@ -46,6 +46,10 @@ unsafe extern "C-unwind" {
     pub fn enable_timeout_every(id: TimeoutId, first: pg_sys::TimestampTz, delay_ms: c_int);
     /// `utils/timeout.h`.
     pub fn disable_timeout(id: TimeoutId, keep_indicator: bool);
+    /// `utils/timeout.h`.
+    pub fn enable_timeout_at(id: TimeoutId, end: pg_sys::TimestampTz);
+    /// `utils/timeout.h`: when this timeout was to end last, 0 if never.
+    pub fn get_timeout_finish_time(id: TimeoutId) -> pg_sys::TimestampTz;
     /// `utils/timeout.h`: when this timeout was begun last, 0 if never.
     pub fn get_timeout_start_time(id: TimeoutId) -> pg_sys::TimestampTz;
 
@@ -61,6 +65,9 @@ unsafe extern "C-unwind" {
 
     /// `catalog/pg_attrdef.h`: 0 if there is none.
     pub fn GetAttrDefaultOid(relation: pg_sys::Oid, column: pg_sys::AttrNumber) -> pg_sys::Oid;
+
+    /// `access/printtup.h`.
+    pub fn SetRemoteDestReceiverParams(receiver: *mut pg_sys::DestReceiver, portal: pg_sys::Portal);
 
     /// `storage/pmsignal.h`.
     pub fn PostmasterIsAliveInternal() -> bool;
@@ -149,7 +156,7 @@ unsafe extern "C" {
     /// `libpq/libpq.h`: the client's socket, the latch and the postmaster, in a backend.
     pub static FeBeWaitSet: *mut pg_sys::WaitEventSet;
     /// `libpq/libpq.h`.
-    pub static PqCommMethods: *const PQcommMethods;
+    pub static mut PqCommMethods: *const PQcommMethods;
     /// `libpq/auth.h`.
     pub static mut ClientAuthentication_hook: Option<ClientAuthentication>;
 }

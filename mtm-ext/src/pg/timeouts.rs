@@ -37,6 +37,25 @@ pub fn statement_left_us() -> Option<u64> {
     in_us(limit).map(|limit| limit.saturating_sub(lasted))
 }
 
+/// Lets the server's clock for the client's statement go on, if it had one. Before its transaction has ended.
+pub fn resume_statement() {
+    if statement_left_us().is_some() {
+        // SAFETY: a timeout that the server has registered, and the time that it has noted for it.
+        unsafe {
+            sys::enable_timeout_at(
+                STATEMENT_TIMEOUT,
+                sys::get_timeout_finish_time(STATEMENT_TIMEOUT),
+            )
+        }
+    }
+}
+
+/// Stops it, as the server does before a commit.
+pub fn stop_statement() {
+    // SAFETY: a timeout that the server has registered.
+    unsafe { sys::disable_timeout(STATEMENT_TIMEOUT, false) }
+}
+
 fn in_us(setting_ms: i32) -> Option<u64> {
     u64::try_from(setting_ms).ok().filter(|ms| *ms > 0).map(|ms| ms * 1000)
 }

@@ -4,7 +4,7 @@ use super::commit_record::unmark_commit_record;
 use crate::pg::callbacks::callbacks;
 use crate::pg::xact::{do_what_can_fail, unmark_replicable};
 use crate::rows::large_objects;
-use crate::transaction::{foreign_data, notify, prepare_reservation};
+use crate::transaction::{foreign_data, notify, prepare_reservation, statement_retry};
 use crate::{ddl, sequences};
 use core::ffi::c_void;
 use mtm_core::LocalXid;
@@ -33,8 +33,10 @@ unsafe extern "C-unwind" fn xact_event(event: pg_sys::XactEvent::Type, _arg: *mu
             return foreign_data::commit();
         }
         do_what_can_fail();
+        if is_refused(xid) {
+            statement_retry::repeat();
+        }
     }
-    pre_commit(xid);
 }
 
 #[pgrx::pg_guard]
@@ -42,9 +44,10 @@ extern "C-unwind" fn begins() -> u64 {
     (callbacks().begins)().map_or(0, |xid| xid.0)
 }
 
+/// Lets the members vote. A refusal is an ERROR, unless the statement is to be executed again.
 #[pgrx::pg_guard]
-extern "C-unwind" fn pre_commit(xid: u64) {
-    (callbacks().pre_commit)(LocalXid(xid));
+extern "C-unwind" fn is_refused(xid: u64) -> bool {
+    statement_retry::is_due(|| (callbacks().pre_commit)(LocalXid(xid)))
 }
 
 #[pgrx::pg_guard]
@@ -58,6 +61,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             unmark_commit_record();
             (callbacks().committed)();
             unmark_replicable();
+            statement_retry::ended(true);
             sequences::transaction_ended(true);
             ddl::concurrently::transaction_ended(true);
             (callbacks().rows_released)();
@@ -66,6 +70,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             prepare_reservation::after_prepare();
             unmark_commit_record();
             (callbacks().prepared)();
+            statement_retry::ended(false);
             unmark_replicable();
             sequences::transaction_ended(false);
             (callbacks().rows_released)();
@@ -75,6 +80,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             unmark_commit_record();
             (callbacks().ended)();
             unmark_replicable();
+            statement_retry::ended(false);
             ddl::rolled_back();
             sequences::transaction_ended(false);
             notify::rolled_back();

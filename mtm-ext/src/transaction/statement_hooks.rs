@@ -1,6 +1,6 @@
 //! The server's hooks for logins, statements and queries. What may pass, `hook/access.rs` says.
 
-use super::snapshot;
+use super::{single_statement, snapshot};
 use crate::pg::callbacks::{self, About};
 use crate::pg::compat::{self, Port};
 use crate::pg::session::{self, Login};
@@ -187,7 +187,10 @@ unsafe extern "C-unwind" fn check_statement(pstmt: *const pg_sys::PlannedStmt) {
     // SAFETY: the server's argument.
     (callbacks::callbacks().statement)(&|| unsafe { about_statement((*pstmt).utilityStmt) });
     // SAFETY: as above.
-    unsafe { snapshot::before_utility((*pstmt).utilityStmt) }
+    unsafe {
+        single_statement::runs(pstmt);
+        snapshot::before_utility((*pstmt).utilityStmt);
+    }
 }
 
 /// What a utility statement is about; what runs a query passes [`run`], too.
@@ -228,6 +231,8 @@ unsafe extern "C-unwind" fn check_query(plan: *const pg_sys::PlannedStmt) {
         true => About::Cluster,
         false => About::Data,
     });
+    // SAFETY: as above.
+    unsafe { single_statement::runs(plan) }
 }
 
 /// Whether a plan does nothing but look at the cluster through the functions and views of schema

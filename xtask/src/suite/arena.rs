@@ -41,13 +41,14 @@ impl Arena {
     }
 
     /// A new session on a node whose conflicts are left to the votes: it waits for no rows of other nodes'
-    /// transactions, and those do not wait for its own. So two of them can meet at COMMIT.
+    /// transactions, and those do not wait for its own. So two of them can meet at COMMIT, and the
+    /// loser is told.
     ///
     /// # Errors
     /// When it cannot be opened.
     pub fn by_votes(&self, id: usize) -> Result<Session> {
         let session = self.on(id)?;
-        session.run("SET multimaster.row_locks = off")?;
+        session.run("SET multimaster.row_locks = off; SET multimaster.statement_retries = 0")?;
         Ok(session)
     }
 

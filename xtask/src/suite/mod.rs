@@ -98,6 +98,7 @@ mod shares;
 mod shop;
 mod standby;
 mod standstill;
+mod statement_retries;
 mod stream;
 mod stream_order;
 mod stream_reader;
@@ -215,6 +216,7 @@ const GROUPS: &[&[Check]] = &[
     peers::CHECKS,
     failover::CHECKS,
     commit_retries::CHECKS,
+    statement_retries::CHECKS,
     replay::CHECKS,
     joining::CHECKS,
     standby::CHECKS,

@@ -136,13 +136,11 @@ fn nor_between_indexes(a: &Arena) -> Result<()> {
            $$ DECLARE v text; BEGIN v := 'x'; RETURN $1; END $$;
          CREATE TABLE ots_indexed (id int PRIMARY KEY); CREATE INDEX ON ots_indexed (ots_shared(id))",
     )?;
-    // A new session calls the superuser's index first, so that the function is compiled for him on the origin. The others
-    // get no row for that.
+    // The origin's session compiles the function for itself first. Other nodes get no row for that.
     let both = |id: i32| {
-        let insert = format!(
+        format!(
             "SELECT ots_shared({id}); INSERT INTO ots_early.t VALUES ({id}); INSERT INTO ots_indexed VALUES ({id})"
-        );
-        a.run(1, &insert).map(drop)
+        )
     };
     session.run(
         "CREATE FUNCTION looks() RETURNS bool LANGUAGE plpgsql AS
@@ -151,11 +149,15 @@ fn nor_between_indexes(a: &Arena) -> Result<()> {
          CREATE FUNCTION key(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = ots_early, pg_catalog AS
            $$ BEGIN RETURN public.ots_shared($1); END $$;
          CREATE TABLE t (id int PRIMARY KEY); CREATE INDEX ON t (key(id));
-         CREATE INDEX ON t (id) WHERE key(1) = 1",
+         CREATE INDEX ON t (id) WHERE key(id) > 0",
     )?;
-    both(1)?;
-    without_three(a, || both(2))?;
-    a.expect("SELECT count(*) FROM pg_index WHERE indrelid = 'ots_indexed'::regclass AND indisvalid", "2")?;
+    a.run(1, &both(1))?;
+    without_three(a, &both(2))?;
+    all_are_online(a)?;
+    a.expect(
+        "SELECT count(*) FROM pg_index WHERE indrelid = 'ots_indexed'::regclass AND indisvalid",
+        "2",
+    )?;
     let comparing = a.on(2)?;
     comparing.run("SELECT * FROM mtm.compare('ots_early.t')")?;
     comparing.run("SELECT ots_shared(3)")?;

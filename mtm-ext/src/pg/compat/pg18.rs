@@ -198,3 +198,26 @@ pub unsafe fn is_slot_idle(
     let (since, synced) = unsafe { ((*slot).inactive_since, (*slot).data.synced != 0) };
     limit_s > 0 && since > 0 && !synced && now - since >= i64::from(limit_s) * 1_000_000
 }
+
+/// Runs a client's portal to its end. A plain frame: errors of the server pass through it.
+///
+/// # Safety
+/// As `PortalRun`.
+pub unsafe fn run_portal(
+    portal: pg_sys::Portal,
+    to: *mut pg_sys::DestReceiver,
+    completion: *mut pg_sys::QueryCompletion,
+) {
+    unsafe extern "C-unwind" {
+        fn PortalRun(
+            portal: pg_sys::Portal,
+            count: core::ffi::c_long,
+            is_top_level: bool,
+            to: *mut pg_sys::DestReceiver,
+            others_to: *mut pg_sys::DestReceiver,
+            completion: *mut pg_sys::QueryCompletion,
+        ) -> bool;
+    }
+    // SAFETY: the caller's promise.
+    unsafe { PortalRun(portal, core::ffi::c_long::MAX, true, to, to, completion) };
+}

@@ -9,6 +9,7 @@
 #include "postgres.h"
 
 #include "access/heaptoast.h"
+#include "access/printtup.h"
 #include "access/twophase.h"
 #include "access/twophase_rmgr.h"
 #include "access/xlog.h"
@@ -18,6 +19,7 @@
 #include "catalog/pg_attrdef.h"
 #include "catalog/pg_constraint.h"
 #include "catalog/pg_inherits.h"
+#include "catalog/pg_language.h"
 #include "catalog/pg_statistic_ext.h"
 #include "commands/async.h"
 #include "commands/cluster.h"
@@ -96,6 +98,7 @@ main(void)
 	SHOW("PLPGSQL_XMIN", "usize", offsetof(PLpgSQL_function, fn_xmin));
 	SHOW("PLPGSQL_USE_COUNT", "usize", offsetof(PLpgSQL_function, use_count));
 #endif
+	SHOW("LANPLTRUSTED", "i16", Anum_pg_language_lanpltrusted);
 	SHOW("STATISTICS", "u32", StatisticExtRelationId);
 	SHOW("STATISTICS_NAME", "usize", offsetof(FormData_pg_statistic_ext, stxname));
 	SHOW("TWO_PHASE_STATE_LOCK", "usize", (size_t) TwoPhaseStateLock / sizeof(LWLockPadded));

@@ -164,3 +164,27 @@ pub const unsafe fn is_slot_idle(
 ) -> bool {
     false
 }
+
+/// Runs a client's portal to its end. A plain frame: errors of the server pass through it.
+///
+/// # Safety
+/// As `PortalRun`.
+pub unsafe fn run_portal(
+    portal: pg_sys::Portal,
+    to: *mut pg_sys::DestReceiver,
+    completion: *mut pg_sys::QueryCompletion,
+) {
+    unsafe extern "C-unwind" {
+        fn PortalRun(
+            portal: pg_sys::Portal,
+            count: core::ffi::c_long,
+            is_top_level: bool,
+            once: bool,
+            to: *mut pg_sys::DestReceiver,
+            others_to: *mut pg_sys::DestReceiver,
+            completion: *mut pg_sys::QueryCompletion,
+        ) -> bool;
+    }
+    // SAFETY: the caller's promise.
+    unsafe { PortalRun(portal, core::ffi::c_long::MAX, true, true, to, to, completion) };
+}

@@ -1,0 +1,255 @@
+//! A single statement whose commit loses a conflict is executed again by its server (specs/adr/0314).
+
+use super::arena::Arena;
+use super::checks;
+use crate::session::{Session, SqlError};
+use crate::wait::until;
+use anyhow::{Result, bail, ensure};
+use std::time::Duration;
+
+checks!("statement_retries":
+    the_client_gets_the_last_answer,
+    what_must_not_be_done_twice,
+    several_in_one_pipeline,
+    errors_of_the_second_execution,
+    many_rows_from_all_nodes,
+    one_table_from_all_nodes,
+);
+
+const WITHIN: Duration = Duration::from_secs(60);
+
+/// A table of this name. Who updates it waits afterwards for whoever has its gate.
+fn table(a: &Arena, name: &str) -> Result<()> {
+    let sql = format!(
+        "CREATE TABLE {name} (id int PRIMARY KEY, n int CHECK (n < 1000));
+         CREATE TABLE {name}_gate (); CREATE TABLE {name}_log (id int);
+         CREATE FUNCTION {name}() RETURNS trigger LANGUAGE plpgsql AS
+           $$ BEGIN IF current_setting('test.gate', true) = 'on' THEN PERFORM FROM {name}_gate; END IF; RETURN NULL; END $$;
+         CREATE TRIGGER gate AFTER UPDATE ON {name} FOR EACH ROW EXECUTE FUNCTION {name}()"
+    );
+    a.run(1, &sql).map(drop)
+}
+
+/// A client of node 1 that waits for no other node's rows.
+fn client(a: &Arena) -> Result<Session> {
+    let session = a.on(1)?.patience(WITHIN);
+    session.run("SET multimaster.row_locks = off; SET test.gate = on")?;
+    Ok(session)
+}
+
+/// Runs `work`, which updates the row 1 of a [`table`] on node 1, until it loses against `winner`: who does is drawn by lot.
+fn loses<R: Send>(
+    a: &Arena,
+    name: &str,
+    winner: &str,
+    mut work: impl FnMut() -> R + Send,
+) -> Result<R> {
+    for _ in 0..40 {
+        a.run(
+            1,
+            &format!(
+                "DELETE FROM {name}_log; DELETE FROM {name}; INSERT INTO {name} VALUES (1, 0), (2, 0);
+                 DROP TABLE IF EXISTS {name}_made"
+            ),
+        )?;
+        if let Some(answer) = meet(a, name, winner, &mut work)? {
+            return Ok(answer);
+        }
+    }
+    bail!("{winner} never wins")
+}
+
+/// Before `work` comes to its commit, node 2 has announced `winner`, which wants that row, too. `None` if that has lost.
+fn meet<R: Send>(
+    a: &Arena,
+    name: &str,
+    winner: &str,
+    work: impl FnOnce() -> R + Send,
+) -> Result<Option<R>> {
+    let gate = super::failing::admin(a, 1)?;
+    gate.run(&format!("BEGIN; LOCK {name}_gate"))?;
+    let (watcher, other) = (a.on(1)?, a.by_votes(2)?.patience(WITHIN));
+    other.run(&format!("BEGIN; {winner}"))?;
+    let waits = |what: &str| {
+        let query = format!("SELECT count(*) FROM pg_locks WHERE NOT granted AND {what}");
+        until(what, WITHIN, || Ok((watcher.one(&query)? != "0").then_some(())))
+    };
+    std::thread::scope(|scope| {
+        let loser = scope.spawn(work);
+        let at_gate = waits(&format!("relation = '{name}_gate'::regclass"));
+        let won = scope.spawn(move || other.run("COMMIT"));
+        let behind = at_gate.and_then(|()| {
+            waits(&format!("(locktype = 'transactionid' OR relation = '{name}'::regclass)"))
+        });
+        gate.run("ROLLBACK")?;
+        behind?;
+        let answer = loser.join().expect("no panic in a client");
+        match won.join().expect("no panic in a client") {
+            Ok(_) => Ok(Some(answer)),
+            Err(error) if error.state == "40001" => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    })
+}
+
+fn the_client_gets_the_last_answer(a: &Arena) -> Result<()> {
+    table(a, "str_answer")?;
+    let session = client(a)?;
+    let winner = "UPDATE str_answer SET n = 10; DELETE FROM str_answer WHERE id = 2";
+
+    let update = "UPDATE str_answer SET n = n + 1 RETURNING id, n";
+    let said = loses(a, "str_answer", winner, || session.transcript(update))??;
+    ensure!(said == ["1|11", "(1 rows)"], "{said:?}");
+    let update = "UPDATE str_answer SET n = n + $1 WHERE $2 = 'text'";
+    let changed = loses(a, "str_answer", winner, || session.execute(update, &[&2, &"text"]))??;
+    ensure!(changed == 1, "{changed} rows");
+    a.expect("TABLE str_answer", "1,12")?;
+    let update = "WITH u AS (UPDATE str_answer SET n = n + $1 RETURNING n) SELECT n FROM u";
+    let returned = loses(a, "str_answer", winner, || session.integers(update, &[&3]))??;
+    ensure!(returned == [13], "{returned:?}");
+
+    a.run(
+        1,
+        "CREATE FUNCTION str_add() RETURNS int LANGUAGE sql AS 'UPDATE str_answer SET n = n + 4 WHERE id = 1 RETURNING n';
+         CREATE PROCEDURE str_adds(INOUT n int) LANGUAGE plpgsql AS 'BEGIN n := str_add(); END'",
+    )?;
+    session.run("PREPARE adds AS SELECT str_add(); LISTEN str")?;
+    for (sql, answer) in [
+        ("SELECT str_add()", "14"),
+        ("EXECUTE adds", "14"),
+        ("CALL str_adds(0)", "14"),
+        ("CREATE TABLE str_answer_made AS SELECT str_add()", ""),
+    ] {
+        let said = loses(a, "str_answer", winner, || session.one(sql))??;
+        ensure!(said == answer, "{sql}: {said}");
+        a.expect("TABLE str_answer", "1,14")?;
+    }
+    a.expect("TABLE str_answer_made", "14")?;
+    let notify =
+        "DO 'BEGIN PERFORM pg_advisory_xact_lock(314), pg_notify(''str'', str_add()::text); END'";
+    loses(a, "str_answer", winner, || session.run(notify))??;
+    session.run("SELECT")?;
+    // Those that have won said 4.
+    let mut heard = session.notifications();
+    heard.retain(|(_, payload)| payload != "4");
+    ensure!(heard.len() == 1 && heard[0].1 == "14", "{heard:?}");
+    Ok(())
+}
+
+fn what_must_not_be_done_twice(a: &Arena) -> Result<()> {
+    table(a, "str_once")?;
+    let update = "UPDATE str_once SET n = n + 1 WHERE id = 1";
+    let log = "INSERT INTO str_once_log VALUES (1)";
+    for (before, sql) in [
+        ("SET multimaster.statement_retries = 0", update.to_owned()),
+        ("", format!("{log}; {update}")),
+        ("", format!("BEGIN; {update}; COMMIT")),
+        ("", format!("DO 'BEGIN RAISE NOTICE ''seen''; {update}; END'")),
+        ("", format!("DO 'BEGIN {log}; COMMIT; {update}; END'")),
+        ("", format!("{update} RETURNING repeat('x', 100000)")),
+        ("", format!("{update} AND pg_try_advisory_lock_shared(315)")),
+        (
+            "SET multimaster.advisory_locks = off",
+            format!("{update} AND pg_try_advisory_lock_shared(316)"),
+        ),
+    ] {
+        let session = client(a)?;
+        session.run(before)?;
+        let refused = loses(a, "str_once", "UPDATE str_once SET n = 0 WHERE id = 1", || {
+            session.refused(&sql)
+        })??;
+        ensure!(refused.state == "40001", "{sql}: {refused}");
+        ensure!(session.transcript("SELECT 1")? == ["1", "(1 rows)"], "the session goes on");
+        let logged = if sql.contains("COMMIT; ") { "0,1" } else { "0,0" };
+        a.expect("SELECT sum(n), (SELECT count(*) FROM str_once_log) FROM str_once", logged)?;
+    }
+    Ok(())
+}
+
+/// Statements before one Sync are one transaction: to repeat one would lose the others.
+fn several_in_one_pipeline(a: &Arena) -> Result<()> {
+    table(a, "str_piped")?;
+    let (update, log) =
+        ("UPDATE str_piped SET n = n + 1 WHERE id = 1", "INSERT INTO str_piped_log VALUES (1)");
+    let node = a.cluster.node(1)?;
+    let script = a.cluster.dir.join("pipeline.sql");
+    for (first, second) in [(update, log), (log, update)] {
+        std::fs::write(&script, format!("\\startpipeline\n{first};\n{second};\n\\endpipeline\n"))?;
+        let mut pgbench = crate::host::client("pgbench");
+        pgbench.args(["-n", "-t", "1", "-M", "extended", "-f"]).arg(&script).arg(node.conninfo());
+        pgbench.env("PGOPTIONS", "-c multimaster.row_locks=off -c test.gate=on");
+        let output =
+            loses(a, "str_piped", "UPDATE str_piped SET n = 0 WHERE id = 1", || pgbench.output())??;
+        let said = String::from_utf8_lossy(&output.stdout);
+        ensure!(
+            said.contains("processed: 0/1"),
+            "{said}{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        a.expect("SELECT sum(n), (SELECT count(*) FROM str_piped_log) FROM str_piped", "0,0")?;
+    }
+    Ok(())
+}
+
+fn errors_of_the_second_execution(a: &Arena) -> Result<()> {
+    table(a, "str_errors")?;
+    let session = client(a)?;
+    let fails = |winner: &str, sql: &str| -> Result<SqlError> {
+        let said = loses(a, "str_errors", winner, || session.integers(sql, &[]))?;
+        said.err().ok_or_else(|| anyhow::anyhow!("{sql} has not failed"))
+    };
+    let winner = "UPDATE str_errors SET n = 999";
+    let error = fails(winner, "UPDATE str_errors SET n = n + 1 RETURNING n")?;
+    ensure!(error.state == "23514" && !error.is_ours, "{error}");
+    session.run("SET statement_timeout = '5s'")?;
+    let error =
+        fails(winner, "UPDATE str_errors SET n = n WHERE pg_sleep(n) IS NOT NULL RETURNING n")?;
+    ensure!(error.state == "57014", "{error}");
+    session.run("RESET statement_timeout")?;
+    let winner = "ALTER TABLE str_errors ADD more int; UPDATE str_errors SET n = 1";
+    let error = fails(winner, "UPDATE str_errors SET n = 5 RETURNING *")?;
+    ensure!(error.state == "40001" && error.detail.contains("other columns"), "{error}");
+    ensure!(
+        session.transcript("UPDATE str_errors SET n = n")? == ["(2 rows)"],
+        "the session goes on"
+    );
+    a.expect("SELECT sum(n) FROM str_errors", "2")
+}
+
+/// Each node runs what `sql` gives for the rounds, all at the same time.
+fn from_all_nodes(a: &Arena, rounds: usize, sql: impl Fn(usize) -> String) -> Result<()> {
+    let sessions = a.ids().into_iter().map(|id| a.on(id)).collect::<Result<Vec<_>>>()?;
+    for session in &sessions {
+        // What a client has been told of is not repeated. And who is to lose five times in a row is a matter of luck.
+        session.run("SET client_min_messages = warning; SET multimaster.statement_retries = 20")?;
+    }
+    (0..rounds).try_for_each(|round| {
+        let sql = sql(round);
+        std::thread::scope(|scope| {
+            let clients: Vec<_> =
+                sessions.iter().map(|one| scope.spawn(|| one.run(&sql))).collect();
+            clients
+                .into_iter()
+                .try_for_each(|one| Ok(one.join().expect("no panic in a client").map(drop)?))
+        })
+    })
+}
+
+/// More than are waited for.
+fn many_rows_from_all_nodes(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE str_many (id int PRIMARY KEY, n int); INSERT INTO str_many SELECT g, 0 FROM generate_series(1, 3000) g")?;
+    // Each node begins with rows of its own, so that the rest meet at COMMIT.
+    let update = "UPDATE str_many SET n = n + 1 FROM (SELECT id FROM str_many WHERE id > 1000 OR id % 3 = inet_server_port() % 3
+        ORDER BY id OFFSET 0) wanted WHERE wanted.id = str_many.id";
+    from_all_nodes(a, 5, |_| update.to_owned())?;
+    a.expect("SELECT n, count(*) FROM str_many GROUP BY n ORDER BY n", "5,1000;15,2000")
+}
+
+/// As instances of an application do that start together.
+fn one_table_from_all_nodes(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE str_columns (id int PRIMARY KEY)")?;
+    from_all_nodes(a, 5, |round| {
+        format!("ALTER TABLE str_columns ADD IF NOT EXISTS c{round} int")
+    })?;
+    a.expect("SELECT relnatts FROM pg_class WHERE relname = 'str_columns'", "6")
+}

@@ -12,6 +12,8 @@
 //! | `H` | the answer to it | the 8 bytes of the clock |
 //! | `K` | row locks (from protocol 3 on) | [`LockMessage`] |
 //! | `A` | advisory locks (from protocol 3 on) | [`AdvisoryMessage`] |
+//! | `Q` | to a transaction's origin: whose is it? (from protocol 3 on) | the gid |
+//! | `N` | the answer to that | the gid, the application's name |
 //! | `W` | to a transaction's origin: it waits for a lock here | the gid, microseconds (8 bytes) |
 
 use crate::advisory::AdvisoryMessage;
@@ -30,6 +32,8 @@ const HEARD: u8 = b'H';
 const LOCK_WAIT: u8 = b'W';
 const ROW_LOCK: u8 = b'K';
 const ADVISORY: u8 = b'A';
+const WHOSE: u8 = b'Q';
+const APPLICATION: u8 = b'N';
 
 /// A message from one node to another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,6 +56,10 @@ pub enum Wire<'a> {
     RowLock(LockMessage),
     /// About advisory locks that hold on all nodes.
     Advisory(AdvisoryMessage),
+    /// To the origin of this transaction, against which another one has lost: that one's client is told whose it is.
+    Whose(Gid),
+    /// The answer: its session's `application_name`; empty if that is not known.
+    Application(Gid, &'a str),
 }
 
 impl<'a> Wire<'a> {
@@ -99,6 +107,16 @@ impl<'a> Wire<'a> {
                 out.push(ADVISORY);
                 message.encode(out);
             }
+            Self::Whose(gid) => {
+                out.push(WHOSE);
+                gid.encode(&mut Writer::new(out));
+            }
+            Self::Application(gid, name) => {
+                let mut w = Writer::new(out);
+                w.u8(APPLICATION);
+                gid.encode(&mut w);
+                w.str(cut(name));
+            }
         }
     }
 
@@ -141,6 +159,17 @@ impl<'a> Wire<'a> {
             }
             ROW_LOCK => Self::RowLock(LockMessage::decode(rest)?),
             ADVISORY => Self::Advisory(AdvisoryMessage::decode(rest)?),
+            WHOSE | APPLICATION => {
+                let mut r = Reader::new(rest);
+                let gid = Gid::decode(&mut r)?;
+                let message = if channel == WHOSE {
+                    Self::Whose(gid)
+                } else {
+                    Self::Application(gid, short(&mut r)?)
+                };
+                r.finish()?;
+                message
+            }
             _ => return Err(unknown),
         })
     }
@@ -224,7 +253,9 @@ mod tests {
             5 => Wire::Peer(PeerMessage::Prepared(gid)),
             6 => Wire::Peer(PeerMessage::AskReport(gid, num)),
             7 => Wire::Peer(PeerMessage::Refused(gid)),
-            8 | 9 => Wire::Refused(gid, refusal),
+            8 => Wire::Refused(gid, refusal),
+            9 if num.0 % 2 == 0 => Wire::Whose(gid),
+            9 => Wire::Application(gid, &parts.texts.0),
             10 => Wire::Alive(Lsn(gid.xid.0), Instant(num.0)),
             11 => Wire::Generation(generations::Message::Released(num)),
             12 => Wire::LockWait(gid, num.0),
@@ -292,7 +323,7 @@ mod tests {
         }
 
         #[test]
-        fn what_reads_encodes_to_the_same_bytes(bytes: Vec<u8>, channel in "[GPRLHWKA]") {
+        fn what_reads_encodes_to_the_same_bytes(bytes: Vec<u8>, channel in "[GPRLHWKAQN]") {
             let sent = [channel.as_bytes(), &bytes].concat();
             for sent in [sent, bytes] {
                 if let Ok(message) = Wire::decode(&sent) {
@@ -326,8 +357,10 @@ mod tests {
             first(Wire::LockWait(gid, 4)),
             first(Wire::RowLock(LockMessage::Busy(ticket))),
             first(Wire::Advisory(AdvisoryMessage::Freed)),
+            first(Wire::Whose(gid)),
+            first(Wire::Application(gid, "psql")),
         ];
-        assert_eq!(all, *b"GPRLHWKA");
+        assert_eq!(all, *b"GPRLHWKAQN");
         assert!(Wire::decode(b"").is_err() && Wire::decode(b"x").is_err());
     }
 

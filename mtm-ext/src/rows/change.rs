@@ -11,6 +11,7 @@ use mtm_logrep::row::Strength;
 use pgrx::{PgSqlErrorCode, pg_sys};
 
 use super::check::Pending;
+use super::contested::Wanted;
 use super::find::{holder, is_passed_over};
 use super::lock_wait::wait_for_row;
 use super::open_table::Open;
@@ -126,6 +127,8 @@ unsafe fn index_entries(
         if (*open.relinfo).ri_NumIndices == 0 {
             return core::ptr::null_mut();
         }
+        // Unique indexes wait within the server.
+        let _wanted = Wanted::row((*open.rel).rd_id, (*slot).tts_tid);
         compat::insert_index_entries(open.relinfo, slot, open.estate, update, open.tolerant)
     }
 }

@@ -2,6 +2,7 @@
 
 use pgrx::pg_sys;
 
+use super::contested::Wanted;
 use super::open_table::Open;
 
 /// Waits until `xid` is finished. Every wait for a row that applying begins by itself is here;
@@ -38,6 +39,8 @@ pub(super) unsafe fn wait_for_row(
         _ => pg_sys::AccessExclusiveLock,
     } as pg_sys::LOCKMODE;
     let rel = open.rel;
+    // SAFETY: the caller's promise.
+    let _wanted = Wanted::row(unsafe { (*rel).rd_id }, tid);
     let queued = &mut open.queued;
     // SAFETY: the caller's promise; the lock is given back at the row's end.
     let mut enqueue = || unsafe {

@@ -10,6 +10,7 @@ mod change;
 mod check;
 mod composite;
 mod conflicts;
+pub mod contested;
 mod disabled_indexes;
 mod domains;
 mod encode;

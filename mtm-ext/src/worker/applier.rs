@@ -580,9 +580,19 @@ pub fn took_too_long() -> Caught {
 }
 
 fn lost_conflict(gid: &Gid) -> Caught {
-    let winner = shmem::node(|state| state.notes.get_mut(gid).and_then(|note| note.lost_to));
-    let detail = winner.map_or_else(String::new, |winner| {
-        format!("Transaction {gid} lost against transaction {winner} of node {}.", winner.origin)
+    let lost = shmem::node(|state| {
+        let note = *state.notes.get_mut(gid)?;
+        let winner = note.lost_to?;
+        Some((winner, state.application_of(&winner), note.lost_over))
+    });
+    let detail = lost.map_or_else(String::new, |(winner, application, wanted)| {
+        let detail = |wanted| rows::contested::detail(*gid, winner, &application, wanted);
+        // The vote must not fail for its words.
+        bgworker::catching(AssertUnwindSafe(|| sqlrun::in_transaction(|| detail(wanted))))
+            .unwrap_or_else(|_| {
+                prepared::abort();
+                detail(None)
+            })
     });
     Caught {
         sqlstate: *b"40001",

@@ -12,7 +12,8 @@
 use super::{finish_prepared, resolver};
 use crate::pg::lockwait;
 use crate::pg::proc;
-use crate::pg::shmem;
+use crate::pg::shmem::{self, Contested};
+use crate::rows::contested;
 use crate::{cluster, dmq, guc, machine};
 use core::sync::atomic::Ordering;
 use mtm_core::{Gid, Instant, NodeSet};
@@ -178,12 +179,13 @@ fn kept_open(procs: &[proc::ProcNo]) -> Vec<Gid> {
 }
 
 fn refuse_apply(theirs: &Gid, worker: proc::ProcNo, winner: Option<Gid>) {
+    let wanted = contested::of(worker);
     shmem::node(|state| {
         if let Some(note) = state.notes.get_mut(theirs)
             && is_with_worker(note)
             && note.worker == worker
         {
-            note.lost_to = winner;
+            (note.lost_to, note.lost_over) = (winner, wanted);
             // Under the lock, so that the worker cannot have gone on to other work.
             proc::cancel(worker);
         }
@@ -208,13 +210,20 @@ fn decide_between(theirs: &Gid, worker: proc::ProcNo, blockers: &[proc::ProcNo])
         }
         let theirs_wins = judge(*theirs, ours) == Verdict::AbortHolder;
         let none_wins = guc::DEADLOCK_PREVENTION.get() == guc::Prevention::Simple;
+        let wanted = contested::of(worker);
         if theirs_wins || none_wins {
-            abort_ours(ours, *theirs, theirs_wins, Some(*blocker));
+            // If others stand in between, the row may be one of theirs, and none of its client's business.
+            let held =
+                wanted.map(|one| Contested { row: one.row.filter(|_| blockers.len() == 1), ..one });
+            abort_ours(ours, *theirs, theirs_wins, Some((*blocker, held)));
+            if cluster::writes(Protocol::THIRD) {
+                dmq::send_wire(NodeSet::only(theirs.origin), &Wire::Whose(*theirs));
+            }
         }
         if !theirs_wins {
             // Its own origin finds the same, and its abort round cancels the worker; refusing at
             // once saves that round trip.
-            refuse_theirs(theirs, ours);
+            refuse_theirs(theirs, ours, wanted);
             proc::cancel(worker);
         }
         return true;
@@ -222,10 +231,10 @@ fn decide_between(theirs: &Gid, worker: proc::ProcNo, blockers: &[proc::ProcNo])
     false
 }
 
-fn refuse_theirs(theirs: &Gid, ours: Gid) {
+fn refuse_theirs(theirs: &Gid, ours: Gid, wanted: Option<Contested>) {
     shmem::node(|state| {
         if let Some(note) = state.notes.get_mut(theirs) {
-            note.lost_to = Some(ours);
+            (note.lost_to, note.lost_over) = (Some(ours), wanted);
         }
     });
 }
@@ -246,7 +255,13 @@ pub fn loses_name(theirs: &Gid, holder: Gid) -> bool {
 
 /// Aborts a transaction of this node for another one that waits for a lock of this process, or for the
 /// name of a user's transaction.
-fn abort_ours(ours: Gid, theirs: Gid, judged: bool, blocker: Option<proc::ProcNo>) {
+fn abort_ours(
+    ours: Gid,
+    theirs: Gid,
+    judged: bool,
+    lock: Option<(proc::ProcNo, Option<Contested>)>,
+) {
+    let (blocker, held) = lock.unzip();
     let input =
         if judged { Input::Conflict { waiter: theirs, holder: ours } } else { Input::Cancel(ours) };
     machine::feed_after(input, |state| {
@@ -256,9 +271,9 @@ fn abort_ours(ours: Gid, theirs: Gid, judged: bool, blocker: Option<proc::ProcNo
             return;
         };
         // Others may have been announced together with it: they are not to blame.
-        if backend.announced() == Some(ours) {
-            backend.lost_name |= of_name && backend.lost_to.is_none();
-            backend.lost_to.get_or_insert(theirs);
+        if backend.announced() == Some(ours) && backend.lost_to.is_none() {
+            (backend.lost_to, backend.lost_over, backend.lost_name) =
+                (Some(theirs), held.flatten(), of_name);
         }
     });
 }

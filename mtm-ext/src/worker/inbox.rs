@@ -182,6 +182,15 @@ pub fn take(from: NodeId, message: &Wire<'_>) {
             });
             waits.into_iter().for_each(proc::wake);
         }
+        Wire::Whose(gid) => {
+            let application = shmem::node(|state| state.application_of(gid));
+            let mut bytes = Vec::new();
+            Wire::Application(*gid, &application).encode(&mut bytes);
+            reply(from, &bytes);
+        }
+        Wire::Application(gid, name) => {
+            shmem::node(|state| state.name_winner(gid, name)).into_iter().for_each(proc::wake);
+        }
         Wire::RowLock(message) => row_locks::take(from, *message),
         Wire::Advisory(message) => advisory::take(from, *message),
         Wire::Heard(_, 0, _) => {}

@@ -12,6 +12,7 @@ checks!("statement_retries":
     what_must_not_be_done_twice,
     several_in_one_pipeline,
     errors_of_the_second_execution,
+    the_loser_is_told_what_and_who,
     many_rows_from_all_nodes,
     one_table_from_all_nodes,
 );
@@ -69,7 +70,7 @@ fn meet<R: Send>(
     let gate = super::failing::admin(a, 1)?;
     gate.run(&format!("BEGIN; LOCK {name}_gate"))?;
     let (watcher, other) = (a.on(1)?, a.by_votes(2)?.patience(WITHIN));
-    other.run(&format!("BEGIN; {winner}"))?;
+    other.run(&format!("SET application_name = winner; BEGIN; {winner}"))?;
     let waits = |what: &str| {
         let query = format!("SELECT count(*) FROM pg_locks WHERE NOT granted AND {what}");
         until(what, WITHIN, || Ok((watcher.one(&query)? != "0").then_some(())))
@@ -214,6 +215,45 @@ fn errors_of_the_second_execution(a: &Arena) -> Result<()> {
         "the session goes on"
     );
     a.expect("SELECT sum(n) FROM str_errors", "2")
+}
+
+/// What is not repeated says why it is refused.
+fn the_loser_is_told_what_and_who(a: &Arena) -> Result<()> {
+    table(a, "str_told")?;
+    a.run(1, "CREATE ROLE str_blind; GRANT UPDATE ON str_told TO str_blind; GRANT SELECT ON str_told_gate TO str_blind")?;
+    let (update, insert) = ("UPDATE str_told SET n = 1", "INSERT INTO str_told VALUES (7, 0)");
+    for (sql, winner, what) in [
+        (
+            update,
+            "UPDATE str_told SET n = 2 WHERE id = 1",
+            "the row (id)=(1) of table \"str_told\"",
+        ),
+        (
+            &format!("{insert}; {update} WHERE id = 1"),
+            insert,
+            "the row (id)=(7) of table \"str_told\"",
+        ),
+        (
+            &format!("SET ROLE str_blind; {update}"),
+            "DELETE FROM str_told",
+            "the row (id) of table \"str_told\"",
+        ),
+        (update, "ALTER TABLE str_told ADD more int", "table \"str_told\""),
+    ] {
+        // The name comes from the other node, and nobody waits long for it.
+        let detail = until("the application is named", WITHIN, || {
+            a.run(1, "ALTER TABLE str_told DROP IF EXISTS more")?;
+            let session = client(a)?;
+            let refused =
+                loses(a, "str_told", winner, || session.refused(&format!("SELECT; {sql}")))??;
+            Ok(refused
+                .detail
+                .contains("from application \"winner\" of node 2.")
+                .then_some(refused.detail))
+        })?;
+        ensure!(detail.starts_with(&format!("Both want {what}. ")), "{sql}: {detail}");
+    }
+    Ok(())
 }
 
 /// Each node runs what `sql` gives for the rounds, all at the same time.

@@ -1,7 +1,7 @@
 //! How much shared memory there is, where everything lies in it, and how it begins.
 
 use super::health::Health;
-use super::notes::{Backend, Deferred, Note, Pause, RefusalCopy};
+use super::notes::{Applications, Backend, Deferred, Note, Pause, RefusalCopy};
 use super::workers::{FREE_WORKER, WorkerSlot};
 use super::{Header, LOCKS, NODES};
 use crate::pg::proc::NO_PROC;
@@ -27,6 +27,8 @@ pub(super) struct Shared {
     pub(super) deferred: *mut Deferred,
     pub(super) backends: *mut Backend,
     pub(super) refusals: *mut Option<RefusalCopy>,
+    pub(super) applications: *mut Applications,
+    pub(super) wanted_rows: *mut [AtomicU64; 2],
     pub(super) n_backends: usize,
     pub(super) entries: *mut Slot<Entry>,
     pub(super) n_entries: usize,
@@ -104,6 +106,8 @@ fn total() -> usize {
         + align(size_of::<Deferred>())
         + align(sizes.backends * size_of::<Backend>())
         + align(sizes.backends * size_of::<Option<RefusalCopy>>())
+        + align(sizes.backends * size_of::<Applications>())
+        + align(sizes.backends * size_of::<[AtomicU64; 2]>())
         + align(entries() * size_of::<Slot<Entry>>())
         + align(sizes.users * size_of::<Slot<User>>())
         + align(sizes.notes * size_of::<Slot<Note>>())
@@ -161,7 +165,9 @@ extern "C-unwind" fn startup() {
         let backends = deferred.add(align(size_of::<Deferred>()));
         let refusals = backends.add(align(sizes.backends * size_of::<Backend>()));
         let n_entries = entries();
-        let entries = refusals.add(align(sizes.backends * size_of::<Option<RefusalCopy>>()));
+        let applications = refusals.add(align(sizes.backends * size_of::<Option<RefusalCopy>>()));
+        let wanted_rows = applications.add(align(sizes.backends * size_of::<Applications>()));
+        let entries = wanted_rows.add(align(sizes.backends * size_of::<[AtomicU64; 2]>()));
         let users = entries.add(align(n_entries * size_of::<Slot<Entry>>()));
         let notes = users.add(align(sizes.users * size_of::<Slot<User>>()));
         let workers = notes.add(align(sizes.notes * size_of::<Slot<Note>>()));
@@ -178,6 +184,8 @@ extern "C-unwind" fn startup() {
             deferred: deferred.cast(),
             backends: backends.cast(),
             refusals: refusals.cast(),
+            applications: applications.cast(),
+            wanted_rows: wanted_rows.cast(),
             n_backends: sizes.backends,
             entries: entries.cast(),
             n_entries,
@@ -231,6 +239,8 @@ unsafe fn format_memory(shared: &Shared) {
         for i in 0..shared.n_backends {
             shared.backends.add(i).write(Backend::FREE);
             shared.refusals.add(i).write(None);
+            shared.applications.add(i).write(Applications::of(""));
+            shared.wanted_rows.add(i).write(Default::default());
         }
         shared.rows.write(lock_manager::Shared::EMPTY);
         for i in 0..shared.n_backends {

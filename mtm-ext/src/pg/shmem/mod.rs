@@ -23,7 +23,7 @@ mod workers;
 
 pub use header::{Header, Peer};
 pub use layout::{init, is_there};
-pub use notes::{Backend, Follower, NodeState, Note, Pause, RefusalCopy};
+pub use notes::{Backend, Contested, Follower, NodeState, Note, Pause, RefusalCopy};
 pub use text::Text;
 pub use workers::WorkerSlot;
 
@@ -63,6 +63,16 @@ pub fn header() -> &'static Header {
     // SAFETY: lives in PostgreSQL's main shared memory, which outlives this process; all its
     // public fields are atomics.
     unsafe { &*shared().header }
+}
+
+/// The table and the row that this process may be waiting for while it applies a transaction.
+pub fn wanted_row(
+    procno: super::proc::ProcNo,
+) -> Option<&'static [core::sync::atomic::AtomicU64; 2]> {
+    let shared = shared();
+    // SAFETY: as for the header; there is one for each process.
+    let all = unsafe { core::slice::from_raw_parts(shared.wanted_rows, shared.n_backends) };
+    all.get(usize::try_from(procno).ok()?)
 }
 
 /// What this node has counted.
@@ -126,6 +136,10 @@ pub fn node<R>(body: impl FnOnce(&mut NodeState) -> R) -> R {
                 users: core::slice::from_raw_parts_mut(shared.users, shared.n_users),
                 backends: core::slice::from_raw_parts_mut(shared.backends, shared.n_backends),
                 refusals: core::slice::from_raw_parts_mut(shared.refusals, shared.n_backends),
+                applications: core::slice::from_raw_parts_mut(
+                    shared.applications,
+                    shared.n_backends,
+                ),
                 notes: Table::new(core::slice::from_raw_parts_mut(shared.notes, shared.n_notes)),
                 deferred: &mut *shared.deferred,
                 pause: &mut (*shared.header).pause,

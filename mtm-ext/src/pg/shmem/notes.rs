@@ -3,7 +3,7 @@
 
 use super::Text;
 use crate::pg::proc::{self, ProcNo};
-use crate::pg::shmem;
+use crate::pg::{shmem, xact};
 use core::sync::atomic::Ordering;
 use mtm_core::{GenNum, Gid, Instant, NodeId, NodeSet, Token};
 use mtm_generations as generations;
@@ -36,6 +36,33 @@ impl RefusalCopy {
             message: Text::new(refusal.message),
             detail: Text::new(refusal.detail),
         }
+    }
+}
+
+/// What two transactions both want.
+#[derive(Clone, Copy, Debug)]
+pub struct Contested {
+    /// A table or an index.
+    pub relation: u32,
+    /// The block and the place of a row in it.
+    pub row: Option<(u32, u16)>,
+}
+
+/// The longest `application_name`, in bytes.
+const MAX_NAME: usize = 63;
+
+/// Names for the error of a transaction that loses a conflict.
+#[derive(Clone, Copy)]
+pub struct Applications {
+    /// The application of this process' transaction.
+    own: Text<MAX_NAME>,
+    /// That of the transaction that it has lost against, once its origin has said it.
+    pub winner: Option<Text<MAX_NAME>>,
+}
+
+impl Applications {
+    pub(super) fn of(own: &str) -> Self {
+        Self { own: Text::new(own), winner: None }
     }
 }
 
@@ -73,6 +100,8 @@ pub struct Backend {
     pub gave_up: bool,
     /// Set when it lost a conflict here: against this transaction.
     pub lost_to: Option<Gid>,
+    /// What that wanted.
+    pub lost_over: Option<Contested>,
     /// What it lost was the name of a user's transaction.
     pub lost_name: bool,
     /// What the transaction does to a user's: it takes the name in the step that announces it.
@@ -159,6 +188,7 @@ impl Backend {
         outcome: None,
         gave_up: false,
         lost_to: None,
+        lost_over: None,
         lost_name: false,
         operation: None,
         obstacle: None,
@@ -185,6 +215,8 @@ pub struct Note {
     pub taken: bool,
     /// Set when it lost a conflict here: against this transaction of this node.
     pub lost_to: Option<Gid>,
+    /// What it waited for then.
+    pub lost_over: Option<Contested>,
     /// That process keeps it open, or has committed it and that is not durable: the promise, or
     /// the commit's need of it, is in the log from here on. 0 otherwise.
     pub open: u64,
@@ -204,6 +236,7 @@ impl Note {
             worker,
             taken: false,
             lost_to: None,
+            lost_over: None,
             open: 0,
             seen: 0,
             undecided: Instant(0),
@@ -250,6 +283,8 @@ pub struct NodeState {
     pub backends: &'static mut [Backend],
     /// The first refusal that came, by process as `backends`: apart from them, for it is large.
     pub refusals: &'static mut [Option<RefusalCopy>],
+    /// By process, too.
+    pub applications: &'static mut [Applications],
     /// By transaction.
     pub notes: Table<'static, Note>,
     /// For the campaigner.
@@ -324,11 +359,34 @@ impl NodeState {
         let under_way = under_way && gid.is_some();
         self.backends[at] = Backend { gid, under_way, listens, changes, ..Backend::FREE };
         self.refusals[at] = None;
+        if gid.is_some() {
+            self.applications[at] = Applications::of(&xact::application_name());
+        }
+    }
+
+    /// The application that has announced this transaction; empty for a group, and for one that has ended.
+    pub fn application_of(&mut self, gid: &Gid) -> String {
+        let is_alone = self.followers_of(*gid).next().is_none();
+        let at = self.backend_of(gid).map(|(procno, _)| procno as usize).filter(|_| is_alone);
+        at.map(|at| self.applications[at].own.as_str().to_owned()).unwrap_or_default()
+    }
+
+    /// Tells those that have lost against this transaction whose it is. Returns whom to wake.
+    pub fn name_winner(&mut self, gid: &Gid, application: &str) -> Vec<ProcNo> {
+        let mut losers = Vec::new();
+        for (at, backend) in self.backends.iter().enumerate() {
+            if backend.lost_to == Some(*gid) {
+                self.applications[at].winner = Some(Text::new(application));
+                losers.push(at as ProcNo);
+            }
+        }
+        losers
     }
 
     /// This process' transaction wants to be announced.
     pub fn arrive(&mut self, xid: u32, tables: u64) -> Arrival {
         self.mine().changes = Some((xid, tables));
+        self.applications[proc::my_procno() as usize].winner = None;
         let arrival = self.groups.arrive(proc::my_procno(), proc::now());
         match arrival {
             Arrival::Alone => self.mine().under_way = true,

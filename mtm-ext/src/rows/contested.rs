@@ -1,0 +1,122 @@
+//! The row that two transactions both want, for the error of the one that loses.
+//!
+//! Who applies a row says where it is before he may wait, which costs two stores. Its key is read only if somebody loses.
+
+use super::{error, types};
+use crate::pg::proc::{self, ProcNo};
+use crate::pg::shmem::{self, Contested};
+use crate::pg::{lockwait, sqlrun};
+use core::sync::atomic::Ordering::Relaxed;
+use mtm_core::Gid;
+use pgrx::pg_sys;
+
+/// A key is cut here, so that the rest of the text has room in a refusal.
+const MAX_KEY: usize = 200;
+
+/// While this exists, others know which row this process may be waiting for.
+pub(super) struct Wanted(());
+
+impl Wanted {
+    pub(super) fn row(table: pg_sys::Oid, tid: pg_sys::ItemPointerData) -> Self {
+        let block = u64::from(tid.ip_blkid.bi_hi) << 16 | u64::from(tid.ip_blkid.bi_lo);
+        if let Some([of, row]) = shmem::wanted_row(proc::my_procno()) {
+            row.store(block << 16 | u64::from(tid.ip_posid), Relaxed);
+            of.store(table.to_u32().into(), Relaxed);
+        }
+        Self(())
+    }
+}
+
+impl Drop for Wanted {
+    fn drop(&mut self) {
+        if let Some([of, _]) = shmem::wanted_row(proc::my_procno()) {
+            of.store(0, Relaxed);
+        }
+    }
+}
+
+/// What the process that applies a transaction waits for.
+pub fn of(worker: ProcNo) -> Option<Contested> {
+    if let Some(relation) = lockwait::awaited_relation(worker) {
+        return Some(Contested { relation, row: None });
+    }
+    let [of, row] = shmem::wanted_row(worker)?;
+    let (relation, row) = (of.load(Relaxed) as u32, row.load(Relaxed));
+    (relation != 0).then_some(Contested { relation, row: Some(((row >> 16) as u32, row as u16)) })
+}
+
+/// The DETAIL of a lost conflict. It ends with the winner's node. Inside a transaction.
+pub fn detail(loser: Gid, winner: Gid, application: &str, contested: Option<Contested>) -> String {
+    let table = contested
+        .map(|both| sqlrun::relation_name(both.relation.into()))
+        .filter(|name| !name.is_empty());
+    let what = match (table, contested.and_then(key)) {
+        (Some(table), Some(key)) => format!("Both want the row {key} of table \"{table}\". "),
+        (Some(table), None) => format!("Both want table \"{table}\". "),
+        (None, _) => String::new(),
+    };
+    let whose = match application {
+        "" => String::new(),
+        name => format!(", from application \"{name}\""),
+    };
+    format!(
+        "{what}Transaction {loser} lost against transaction {winner}{whose} of node {}.",
+        winner.origin
+    )
+}
+
+/// The key of the row, if its table has one and it can be read at once.
+fn key(contested: Contested) -> Option<String> {
+    let (block, place) = contested.row.filter(|(_, place)| *place != 0)?;
+    let (table, lock) = (pg_sys::Oid::from(contested.relation), pg_sys::AccessShareLock as i32);
+    // SAFETY: inside a transaction, whose end releases the lock; the table is closed as it was opened.
+    unsafe {
+        if !pg_sys::ConditionalLockRelationOid(table, lock)
+            || pg_sys::get_rel_relkind(table) as u8 != pg_sys::RELKIND_RELATION
+        {
+            return None;
+        }
+        let rel = pg_sys::table_open(table, pg_sys::NoLock as i32);
+        let is_there =
+            block < pg_sys::RelationGetNumberOfBlocksInFork(rel, pg_sys::ForkNumber::MAIN_FORKNUM);
+        let mut tid = pg_sys::ItemPointerData::default();
+        pgrx::itemptr::item_pointer_set_all(&mut tid, block, place);
+        let key = is_there.then(|| key_at(rel, tid)).flatten();
+        pg_sys::table_close(rel, pg_sys::NoLock as i32);
+        key.map(|key| match key.floor_char_boundary(MAX_KEY) {
+            end if end < key.len() => format!("{}...)", &key[..end]),
+            _ => key,
+        })
+    }
+}
+
+/// # Safety
+/// The table is open and has that block.
+unsafe fn key_at(rel: pg_sys::Relation, mut tid: pg_sys::ItemPointerData) -> Option<String> {
+    // SAFETY: the caller's promise. The row may be dead, and so may be what it has out of line: that is not read.
+    unsafe {
+        let identity = pg_sys::RelationGetIdentityKeyBitmap(rel);
+        let attributes = types::attributes((*rel).rd_att);
+        let is_key = |at: &usize| {
+            pg_sys::bms_is_member(
+                *at as i32 + 1 - pg_sys::FirstLowInvalidHeapAttributeNumber,
+                identity,
+            )
+        };
+        let places: Vec<usize> = (0..attributes.len()).filter(is_key).collect();
+        let last = *places.last()?;
+        let slot = pg_sys::table_slot_create(rel, core::ptr::null_mut());
+        let any = &raw mut pg_sys::SnapshotAnyData;
+        let is_readable = pg_sys::table_tuple_fetch_row_version(rel, &raw mut tid, any, slot) && {
+            pg_sys::slot_getsomeattrs_int(slot, last as i32 + 1);
+            places.iter().all(|at| {
+                attributes[*at].attlen != -1
+                    || *(*slot).tts_isnull.add(*at)
+                    || !pgrx::varlena::varatt_is_1b_e((*(*slot).tts_values.add(*at)).cast_mut_ptr())
+            })
+        };
+        let key = is_readable.then(|| error::show(slot, &places));
+        pg_sys::ExecDropSingleTupleTableSlot(slot);
+        key
+    }
+}

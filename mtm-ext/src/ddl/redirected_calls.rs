@@ -35,6 +35,7 @@ static mut PREVIOUS_NEEDS: pg_sys::needs_fmgr_hook_type = None;
 /// be executed on every node. The server asks for every function that is not built in.
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn keep_whole(function: pg_sys::Oid) -> bool {
+    crate::transaction::single_statement::looks_up(function);
     if super::retry_without_functions::is_silent(function)
         || super::replay_timeout::is_timed(function)
         || super::compiled_functions::is_watched(function)

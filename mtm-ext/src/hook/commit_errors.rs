@@ -46,6 +46,13 @@ impl Cause {
         }
     }
 
+    /// The words of a refusal that may not be for a transaction under way.
+    fn lasting_reason(&self) -> Option<String> {
+        let Self::Refused(refusal) = self else { return None };
+        let message = refusal.message.as_str();
+        (message != contested::LOST).then(|| format!("{message} {}", refusal.detail.as_str()))
+    }
+
     /// Whether it was too large to be announced again.
     pub(super) fn is_given_away(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.message.as_str() == GIVEN_AWAY)
@@ -76,7 +83,7 @@ pub(super) fn raise_rolled_back(gid: Gid, cause: Option<Cause>) -> ! {
         shmem::counters().lost(winner);
     }
     if cause.as_ref().is_none_or(Cause::may_end_otherwise) && !proc::interrupted() {
-        statement_retry::instead_of_error();
+        statement_retry::instead_of_error(cause.as_ref().and_then(Cause::lasting_reason));
     }
     match cause {
         Some(Cause::Refused(refusal)) => raise_refusal(gid, &refusal),
@@ -150,7 +157,7 @@ fn raise_conflict(gid: Gid, winner: Gid) -> ! {
     let wanted = shmem::node(|state| state.mine().lost_over);
     let (message, detail) = super::refusal_text::for_client(
         b"40001",
-        "could not serialize access due to a concurrent transaction on another node",
+        contested::LOST,
         &contested::detail(gid, winner, &application, wanted),
     );
     ereport!(ERROR, PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE, message, detail);

@@ -34,7 +34,11 @@ pub fn statement_left_us() -> Option<u64> {
         return None;
     }
     let lasted = u64::try_from(now - begun).unwrap_or(0);
-    in_us(limit).map(|limit| limit.saturating_sub(lasted))
+    // A statement that is executed again has begun its clock anew, with the old end.
+    // SAFETY: a time that this process has noted.
+    let left = u64::try_from(unsafe { sys::get_timeout_finish_time(STATEMENT_TIMEOUT) } - now)
+        .unwrap_or(0);
+    in_us(limit).map(|limit| limit.saturating_sub(lasted).min(left))
 }
 
 /// Lets the server's clock for the client's statement go on, if it had one. Before its transaction has ended.

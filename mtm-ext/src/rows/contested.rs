@@ -10,6 +10,9 @@ use core::sync::atomic::Ordering::Relaxed;
 use mtm_core::Gid;
 use pgrx::pg_sys;
 
+/// The message of a lost conflict.
+pub const LOST: &str = "could not serialize access due to a concurrent transaction on another node";
+
 /// A key is cut here, so that the rest of the text has room in a refusal.
 const MAX_KEY: usize = 200;
 

@@ -8,6 +8,7 @@
 //! first connects, so the list is looked at after statements that can have made it do so.
 
 use crate::pg::bgworker::{self, Caught};
+use crate::pg::parse::elements;
 use crate::pg::{compat, next_hook, sqlrun};
 use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int, c_void};
@@ -70,10 +71,28 @@ unsafe extern "C-unwind" fn end(desc: *mut pg_sys::QueryDesc) {
     // SAFETY: the server's argument.
     unsafe {
         let foreign = has_foreign_tables((*desc).estate);
+        if foreign {
+            note_writes((*desc).estate);
+        }
         PREVIOUS_END.unwrap_or(server::standard_ExecutorEnd)(desc);
         if foreign {
             take_over();
         }
+    }
+}
+
+/// Not every wrapper takes its writes back.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn note_writes(estate: *const pg_sys::EState) {
+    // SAFETY: the state of a query that has run; these lists hold the tables that it has written to.
+    let writes = unsafe {
+        [(*estate).es_opened_result_relations, (*estate).es_tuple_routing_result_relations]
+            .into_iter()
+            .flat_map(|tables| elements::<pg_sys::ResultRelInfo>(tables))
+            .any(|table| !(*table).ri_FdwRoutine.is_null())
+    };
+    if writes {
+        super::single_statement::not_again();
     }
 }
 

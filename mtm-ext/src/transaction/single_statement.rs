@@ -1,8 +1,10 @@
 //! A client's statement that is a transaction of its own, kept so that it can be executed again (specs/adr/0314).
 
+use super::log_messages;
 use crate::guc;
 use crate::locks::advisory;
 use crate::pg::held_answer::{self, Held};
+use crate::pg::parse::bytes;
 use crate::pg::{compat, session, xact};
 use core::cell::Cell;
 use core::ffi::{CStr, c_char, c_int};
@@ -46,6 +48,11 @@ pub(super) unsafe fn runs(plan: *const pg_sys::PlannedStmt) {
     unsafe {
         match STATE.get() {
             State::Once => {}
+            _ if (*plan).commandType == pg_sys::CmdType::CMD_UTILITY
+                && lasts((*plan).utilityStmt) =>
+            {
+                not_again()
+            }
             // Another one before the same Sync.
             State::Kept(_) if held_answer::held() != Held::Rows && is_clients() => not_again(),
             State::Kept(_) => {}
@@ -57,6 +64,29 @@ pub(super) unsafe fn runs(plan: *const pg_sys::PlannedStmt) {
             State::Empty => STATE.set(State::Once),
         }
     }
+}
+
+/// Whether a utility statement ends transactions, talks to somebody outside, or does to its session what no rollback takes
+/// back.
+///
+/// # Safety
+/// A tree of the parser.
+unsafe fn lasts(statement: *const pg_sys::Node) -> bool {
+    use NodeTag::{
+        T_CopyStmt, T_DeallocateStmt, T_DeclareCursorStmt, T_FetchStmt, T_PrepareStmt,
+        T_TransactionStmt,
+    };
+    // SAFETY: the caller's promise.
+    let tag = unsafe { (*statement).type_ };
+    matches!(
+        tag,
+        T_TransactionStmt
+            | T_CopyStmt
+            | T_DeclareCursorStmt
+            | T_FetchStmt
+            | T_PrepareStmt
+            | T_DeallocateStmt
+    )
 }
 
 /// Whether the portal that runs is the client's, and not a cursor of a function.
@@ -78,14 +108,6 @@ unsafe fn may_be_repeated(plan: *const pg_sys::PlannedStmt) -> bool {
     unsafe {
         let plan = &*plan;
         let may_write = match plan.commandType {
-            // Others end transactions, talk to the client, or have a cursor that outlives them.
-            pg_sys::CmdType::CMD_UTILITY => !matches!(
-                (*plan.utilityStmt).type_,
-                NodeTag::T_TransactionStmt
-                    | NodeTag::T_CopyStmt
-                    | NodeTag::T_DeclareCursorStmt
-                    | NodeTag::T_FetchStmt
-            ),
             // The planner notes all functions that are not built in.
             pg_sys::CmdType::CMD_SELECT => plan.hasModifyingCTE || !plan.invalItems.is_null(),
             _ => true,
@@ -149,15 +171,45 @@ pub fn not_again() {
 
 /// A function is about to be called.
 pub(crate) fn calls(function: Oid) {
+    /// The server's functions that read what the first execution has left in the session, or use something up.
+    const ONCE: [u32; 5] = [
+        pg_sys::F_CURRVAL,
+        pg_sys::F_LASTVAL,
+        pg_sys::F_PG_LOGICAL_SLOT_GET_CHANGES,
+        pg_sys::F_PG_LOGICAL_SLOT_GET_BINARY_CHANGES,
+        pg_sys::F_PG_REPLICATION_SLOT_ADVANCE,
+    ];
     if matches!(STATE.get(), State::Once) || xact::is_applying() {
         return;
     }
-    let lasts = match function.to_u32() < pg_sys::FirstNormalObjectId {
-        true => advisory::is_for_session(function.to_u32()),
-        false => may_act_outside(function),
+    let lasts = match function.to_u32() {
+        number @ ..pg_sys::FirstNormalObjectId => {
+            ONCE.contains(&number)
+                || log_messages::is_writer(function)
+                || advisory::is_for_session(number)
+        }
+        _ => may_act_outside(function),
     };
     if lasts {
         not_again();
+    }
+}
+
+/// The server looks a function up. Of calls of triggers and of DO it says nothing else.
+pub(crate) fn looks_up(function: Oid) {
+    if !matches!(STATE.get(), State::Kept(_)) {
+        return;
+    }
+    // SAFETY: cache look-ups of a function that the server has found; the name is a copy.
+    let is_unreported = unsafe {
+        match pg_sys::get_func_rettype(function) {
+            pg_sys::TRIGGEROID | pg_sys::EVENT_TRIGGEROID => true,
+            pg_sys::VOIDOID => bytes(pg_sys::get_func_name(function)).ends_with(b"_inline_handler"),
+            _ => false,
+        }
+    };
+    if is_unreported {
+        calls(function);
     }
 }
 

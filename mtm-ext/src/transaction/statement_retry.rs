@@ -22,6 +22,8 @@ const LONGEST_PAUSE_US: u64 = 1_000_000;
 thread_local! {
     /// How often the running statement was executed before.
     static TRIES: Cell<i32> = const { Cell::new(0) };
+    /// Why a commit was refused last.
+    static REASON: Cell<Option<String>> = const { Cell::new(None) };
 }
 
 /// The server's functions without the guard that turns their errors into panics.
@@ -57,8 +59,11 @@ mod server {
 struct Refused;
 
 /// The transaction is rolled back on all nodes for a conflict. Does not return if its statement is to be executed again.
-pub fn instead_of_error() {
-    if single_statement::is_kept() && TRIES.get() < guc::STATEMENT_RETRIES.get() {
+/// That it is not when it was refused twice for the same `reason`: then nobody has just been faster.
+pub fn instead_of_error(reason: Option<String>) {
+    let before = REASON.replace(reason.clone());
+    let is_same = reason.is_some() && before == reason && TRIES.get() > 0;
+    if single_statement::is_kept() && TRIES.get() < guc::STATEMENT_RETRIES.get() && !is_same {
         std::panic::resume_unwind(Box::new(Refused));
     }
 }

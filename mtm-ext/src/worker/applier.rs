@@ -594,12 +594,7 @@ fn lost_conflict(gid: &Gid) -> Caught {
                 detail(None)
             })
     });
-    Caught {
-        sqlstate: *b"40001",
-        message: "could not serialize access due to a concurrent transaction on another node"
-            .to_owned(),
-        detail,
-    }
+    Caught { sqlstate: *b"40001", message: rows::contested::LOST.to_owned(), detail }
 }
 
 /// It was not, and will not be, prepared: nobody has it any more.

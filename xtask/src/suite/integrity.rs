@@ -56,7 +56,7 @@ fn peers_look_for_themselves(a: &Arena) -> Result<()> {
     let alone = a.on(3)?;
     alone.run("SET application_name = mtm_admin")?;
     let refused = |sql: &str, state: &str| {
-        let error = a.on(1)?.refused(sql)?;
+        let error = a.by_votes(1)?.refused(sql)?;
         ensure!(error.state == state && error.detail.contains("Node 3 refused"), "{error}");
         anyhow::Ok(())
     };

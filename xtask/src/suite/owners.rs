@@ -290,7 +290,7 @@ fn values_in_errors(a: &Arena) -> Result<()> {
     )?;
     for (role, reads) in [("own_writer", false), ("mtm", true)] {
         let session = a.on(1)?;
-        session.run(&format!("SET ROLE {role}"))?;
+        session.run(&format!("SET multimaster.statement_retries = 0; SET ROLE {role}"))?;
         for (sql, state, value) in [
             ("INSERT INTO own_errors(id) VALUES (2)", "23505", "(secret)"),
             ("UPDATE own_errors SET v = 'b'", "40001", "(1)"),

@@ -430,7 +430,7 @@ fn seen_commits_keep_nobody_waiting(a: &Arena) -> Result<()> {
     let (first, second) = (a.on(1)?.patience(WITHIN), a.on(1)?.patience(WITHIN));
     for client in [&first, &second] {
         // They are to end with the generation, and not to wait for the lock again.
-        client.run("SET multimaster.commit_retries = 0")?;
+        client.run("SET multimaster.commit_retries = 0; SET multimaster.statement_retries = 0")?;
     }
     std::thread::scope(|scope| -> Result<()> {
         // With it there is work outstanding, and the receiver leaves what follows to workers.

@@ -628,7 +628,7 @@ fn what_was_not_announced(a: &Arena) -> Result<()> {
     ] {
         let (session, gate) = (a.on(1)?.patience(Duration::from_secs(60)), a.on(1)?);
         session.run(&format!("SET search_path = sr, pg_temp; {before}"))?;
-        session.run("SET application_name = sr_waits")?;
+        session.run("SET application_name = sr_waits; SET multimaster.statement_retries = 0")?;
         gate.run("BEGIN; LOCK sr.gate")?;
         let (answer, changed) = Arena::both(
             || session.run(statement),

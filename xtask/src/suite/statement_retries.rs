@@ -139,6 +139,12 @@ fn the_client_gets_the_last_answer(a: &Arena) -> Result<()> {
 
 fn what_must_not_be_done_twice(a: &Arena) -> Result<()> {
     table(a, "str_once")?;
+    a.run(
+        1,
+        "CREATE SEQUENCE str_once_seq; CREATE TABLE str_once_c (id int);
+         CREATE FUNCTION str_in_c() RETURNS trigger LANGUAGE c AS '$libdir/autoinc', 'autoinc';
+         CREATE TRIGGER in_c BEFORE INSERT ON str_once_c FOR EACH ROW EXECUTE FUNCTION str_in_c(id, str_once_seq)",
+    )?;
     let update = "UPDATE str_once SET n = n + 1 WHERE id = 1";
     let log = "INSERT INTO str_once_log VALUES (1)";
     for (before, sql) in [
@@ -149,6 +155,9 @@ fn what_must_not_be_done_twice(a: &Arena) -> Result<()> {
         ("", format!("DO 'BEGIN {log}; COMMIT; {update}; END'")),
         ("", format!("{update} RETURNING repeat('x', 100000)")),
         ("", format!("{update} AND pg_try_advisory_lock_shared(315)")),
+        ("SELECT nextval('str_once_seq')", format!("{update} AND lastval() > 0")),
+        ("", format!("DO 'BEGIN COPY str_once TO ''/dev/null''; {update}; END'")),
+        ("", format!("WITH logged AS (INSERT INTO str_once_c VALUES (1)) {update}")),
         (
             "SET multimaster.advisory_locks = off",
             format!("{update} AND pg_try_advisory_lock_shared(316)"),

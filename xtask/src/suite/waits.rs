@@ -45,6 +45,7 @@ fn opposite_orders_of_one_node(a: &Arena) -> Result<()> {
         let gates = gates.into_iter().collect::<Result<Vec<_>>>()?;
         let insert = |id: i32| {
             let session = a.on(1)?.patience(Duration::from_secs(20));
+            session.run("SET multimaster.statement_retries = 0")?;
             anyhow::Ok(session.run(&format!("INSERT INTO w_order VALUES ({id})")).map(drop))
         };
         let (outcomes, time) = std::thread::scope(|scope| {

@@ -418,6 +418,9 @@ fn make(nodes: &mut [Node]) -> Result<Vec<String>, Failure> {
     check_paths(nodes)?;
     // Left by an attempt that was interrupted together with its server.
     on_each(nodes, DROP_SLOTS, |_| Vec::new())?;
+    // Before the slots begin: no message of a user's may stand behind that.
+    on_each(nodes, super::init_steps::PROTECT_LOG, |_| Vec::new())?;
+    on_each(nodes, super::init_steps::AWAIT_WRITERS, |_| Vec::new())?;
     let peers: Vec<usize> = nodes.iter().map(|node| node.id).collect();
     for node in nodes.iter_mut() {
         for peer in peers.iter().filter(|peer| **peer != node.id) {

@@ -86,18 +86,20 @@ fn activate_node() {
 macro_rules! of_log_functions {
     ($statement:literal) => {
         concat!(
-            "DO $$ DECLARE f pg_catalog.regprocedure; BEGIN \
-             FOR f IN SELECT oid FROM pg_catalog.pg_proc WHERE proname = 'pg_logical_emit_message' \
+            "DO $$ DECLARE f pg_catalog.regprocedure; owner pg_catalog.regrole; BEGIN \
+             FOR f, owner IN SELECT oid, proowner FROM pg_catalog.pg_proc WHERE proname = 'pg_logical_emit_message' \
              AND pronamespace = 'pg_catalog'::pg_catalog.regnamespace LOOP \
              EXECUTE pg_catalog.format('",
             $statement,
-            "', f); END LOOP; END $$"
+            "', f, owner); END LOOP; END $$"
         )
     };
 }
 
 /// Messages in the log tell nodes what is announced, decided and finished.
-const PROTECT_LOG: &str = of_log_functions!("REVOKE ALL ON FUNCTION %s FROM PUBLIC");
+pub(super) const PROTECT_LOG: &str = of_log_functions!("REVOKE ALL ON FUNCTION %s FROM PUBLIC");
+/// Waits for transactions that may still write some (`transaction/log_messages.rs`): this changes nothing, but locks.
+pub(super) const AWAIT_WRITERS: &str = of_log_functions!("ALTER FUNCTION %s OWNER TO %s");
 const FREE_LOG: &str = of_log_functions!("GRANT EXECUTE ON FUNCTION %s TO PUBLIC");
 
 /// Drops the slots that nobody reads from; how many transactions of the cluster are prepared.

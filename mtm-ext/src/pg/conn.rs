@@ -34,7 +34,8 @@ impl ConnError {
     /// What this session's user may read of it. The text of libpq names host and role of a connection string, which is for
     /// superusers: for others it goes to the log.
     pub fn for_user(&self) -> String {
-        if matches!(self, Self::Connection(_)) && !super::sqlrun::is_superuser() {
+        use super::rights;
+        if matches!(self, Self::Connection(_)) && !rights::is_superuser(rights::outer_role()) {
             pgrx::ereport!(
                 pgrx::PgLogLevel::LOG_SERVER_ONLY,
                 pgrx::PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,

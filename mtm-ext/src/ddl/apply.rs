@@ -115,7 +115,11 @@ fn retryable(work: impl FnOnce()) {
 
 fn apply_message(payload: &[u8]) {
     match Message::decode(payload) {
-        Ok(Message::Statement(statement)) => apply_statement(statement),
+        Ok(Message::Statement(statement)) => {
+            rows::inlined_functions::before_statement();
+            apply_statement(statement);
+            rows::inlined_functions::before_rows();
+        }
         Ok(Message::Sequence { schema, name, last, called }) => {
             sequences::set_named(&schema, &name, Position { last, called });
             emit(&Message::Sequence { schema, name, last, called });

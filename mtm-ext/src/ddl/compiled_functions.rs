@@ -8,7 +8,7 @@ use super::retry_without_functions::{Kind, kind};
 use crate::pg::compat::server::{PLPGSQL_USE_COUNT, PLPGSQL_XMIN};
 use crate::pg::{catalog, rights, xact};
 use crate::report;
-use crate::rows::function_rights;
+use crate::rows::{function_rights, inlined_functions};
 use core::cell::{Cell, RefCell};
 use core::ffi::{c_ulong, c_void};
 use pgrx::PgSqlErrorCode;
@@ -22,6 +22,8 @@ struct Caller {
     session: Oid,
     /// Whose table it is, also when its functions have the rights of nobody.
     owner: Oid,
+    /// Whose table is compared, or repaired.
+    acting_for: Option<Oid>,
     rights: Oid,
 }
 
@@ -30,6 +32,8 @@ type Compiled = (*mut c_void, Option<Caller>);
 
 thread_local! {
     static COMPILED: RefCell<HashMap<Oid, Vec<Compiled>>> = RefCell::new(HashMap::new());
+    /// Those of the calls that are under way. When one ends, the server may have another user than when it began.
+    static CALLERS: RefCell<Vec<Option<Caller>>> = const { RefCell::new(Vec::new()) };
     /// The address of PL/pgSQL's handler.
     static HANDLER: Cell<usize> = const { Cell::new(0) };
 }
@@ -50,22 +54,29 @@ fn is_shared() -> bool {
     xact::is_applying() || rights::has_acted_for_others()
 }
 
-/// Whether the server has to tell of calls of this function.
+/// Whether the server has to tell of calls of this function, and so must not put its body into an expression.
 pub(super) fn is_watched(function: Oid) -> bool {
-    is_shared() && matches!(kind(function), Kind::Other)
+    if !is_shared() {
+        return false;
+    }
+    match kind(function) {
+        Kind::Server => false,
+        Kind::Sql { .. } => {
+            Caller::current().is_some() && !inlined_functions::may_inline(applying::running())
+        }
+        Kind::Other => true,
+    }
 }
 
 impl Caller {
     fn current() -> Option<Self> {
-        // SAFETY: these read variables of this process.
-        unsafe {
-            let is_other = xact::is_applying() || pg_sys::InSecurityRestrictedOperation();
-            is_other.then(|| Self {
-                session: rights::outer_role(),
-                owner: function_rights::last_owner(),
-                rights: pg_sys::GetUserId(),
-            })
-        }
+        let acting_for = rights::acting_for();
+        (xact::is_applying() || acting_for.is_some()).then(|| Self {
+            session: rights::outer_role(),
+            owner: function_rights::last_owner(),
+            acting_for,
+            rights: rights::User::current().role(),
+        })
     }
 }
 
@@ -75,38 +86,59 @@ unsafe extern "C-unwind" fn hook(
     function: *mut pg_sys::FmgrInfo,
     argument: *mut pg_sys::Datum,
 ) {
-    // SAFETY: set once at load; the server's arguments.
+    let begins = event == FmgrHookEventType::FHET_START;
+    // SAFETY: set once at load; the server's arguments. Nothing can fail between a begin and its end that is not reported.
     unsafe {
-        if is_shared() {
-            watch(event, function);
+        if !begins && is_shared() {
+            call_ends(function);
         }
         if let Some(previous) = PREVIOUS {
             previous(event, function, argument);
         }
+        if begins && is_shared() {
+            call_begins(function);
+        }
     }
 }
 
+fn is_plpgsql(function: &pg_sys::FmgrInfo) -> bool {
+    function.fn_addr.is_some_and(|address| address as usize == HANDLER.get())
+}
+
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn watch(event: FmgrHookEventType::Type, function: *mut pg_sys::FmgrInfo) {
+unsafe extern "C-unwind" fn call_begins(function: *mut pg_sys::FmgrInfo) {
+    find_handler();
     // SAFETY: the server's argument.
-    let function = unsafe { &*function };
-    let (address, compiled) = (function.fn_addr.map_or(0, |f| f as usize), function.fn_extra);
-    if event == FmgrHookEventType::FHET_START {
-        find_handler();
-    }
-    if address != HANDLER.get() {
+    let (function, caller) = (unsafe { &mut *function }, Caller::current());
+    CALLERS.with_borrow_mut(|callers| callers.push(caller));
+    if !is_plpgsql(function) {
         return;
     }
-    let caller = Caller::current();
     COMPILED.with_borrow_mut(|all| {
         let known = all.entry(function.fn_oid).or_default();
-        if event == FmgrHookEventType::FHET_START {
-            // SAFETY: each of them is what the handler has left in a call.
-            known.retain(|(compiled, whose)| *whose == caller || !unsafe { outdate(*compiled) });
-        } else if !compiled.is_null() && !known.contains(&(compiled, caller)) {
-            known.push((compiled, caller));
+        // SAFETY: each of them is what the handler has left in a call.
+        known.retain(|(compiled, whose)| *whose == caller || !unsafe { outdate(*compiled) });
+        // What the last call from this place has left may since have failed to compile for somebody else.
+        if !known.contains(&(function.fn_extra, caller)) {
+            function.fn_extra = core::ptr::null_mut();
         }
     });
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn call_ends(function: *mut pg_sys::FmgrInfo) {
+    // SAFETY: the server's argument.
+    let function = unsafe { &*function };
+    // Without one it has begun before this process was shared.
+    let compiled = (function.fn_extra, CALLERS.with_borrow_mut(Vec::pop).flatten());
+    if is_plpgsql(function) && !function.fn_extra.is_null() {
+        COMPILED.with_borrow_mut(|all| {
+            let known = all.entry(function.fn_oid).or_default();
+            if !known.contains(&compiled) {
+                known.push(compiled);
+            }
+        });
+    }
 }
 
 fn find_handler() {

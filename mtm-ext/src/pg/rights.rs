@@ -1,7 +1,7 @@
 //! Who the session's user is, and what he may do.
 
+use core::cell::Cell;
 use core::ffi::CStr;
-use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use pgrx::IntoDatum;
 use pgrx::pg_sys::{self, Oid};
 
@@ -61,16 +61,24 @@ pub unsafe fn function(schema: Oid, name: &CStr, arguments: &[Oid]) -> Oid {
     }
 }
 
-/// See [`has_acted_for_others`].
-static FOR_OTHERS: AtomicBool = AtomicBool::new(false);
+thread_local! {
+    /// See [`acting_for`].
+    static ACTING_FOR: Cell<Option<Oid>> = const { Cell::new(None) };
+    static HAS_ACTED: Cell<bool> = const { Cell::new(false) };
+}
 
-/// Whether we have made this process act, confined, as another role than the server's own.
+/// The role as which [`acting_as`] runs something just now, if that may be a user's.
+pub fn acting_for() -> Option<Oid> {
+    ACTING_FOR.get()
+}
+
+/// Whether there has been one.
 pub fn has_acted_for_others() -> bool {
-    FOR_OTHERS.load(Relaxed)
+    HAS_ACTED.get()
 }
 
 /// As whom this process acts at a moment.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct User(Oid, i32);
 
 impl User {
@@ -84,11 +92,6 @@ impl User {
 
     /// Acts as this one from now on. The end of a transaction that fails does the same.
     pub fn resume(self) {
-        if self.security_context() & pg_sys::SECURITY_RESTRICTED_OPERATION != 0
-            && self.0.to_u32() != pg_sys::BOOTSTRAP_SUPERUSERID
-        {
-            FOR_OTHERS.store(true, Relaxed);
-        }
         // SAFETY: what was so before.
         unsafe { pg_sys::SetUserIdAndSecContext(self.0, self.1) };
     }
@@ -148,13 +151,20 @@ impl User {
 
 /// Runs `work` as another user.
 pub fn acting_as<R>(user: User, work: impl FnOnce() -> R) -> R {
-    struct Back(User);
+    struct Back(User, Option<Oid>);
     impl Drop for Back {
         fn drop(&mut self) {
             self.0.resume();
+            ACTING_FOR.set(self.1);
         }
     }
-    let _back = Back(User::current());
+    let _back = Back(User::current(), ACTING_FOR.get());
+    if user != User::server()
+        && user.security_context() & pg_sys::SECURITY_RESTRICTED_OPERATION != 0
+    {
+        ACTING_FOR.set(Some(user.0));
+        HAS_ACTED.set(true);
+    }
     user.resume();
     work()
 }

@@ -101,6 +101,7 @@ impl Applier {
         self.snapshot = false;
         self.owners_path = None;
         function_rights::forget_calls();
+        super::inlined_functions::before_rows();
         keyless_scan::forget();
         self.rewriting = 0;
         crate::ddl::forget_emptied();

@@ -47,6 +47,9 @@ thread_local! {
     static NEEDY: RefCell<HashMap<pg_sys::Oid, u64>> = RefCell::new(HashMap::new());
     /// The table whose functions may be called now, or were last, if its owner's path lacks something.
     static LAST: Cell<Option<pg_sys::Oid>> = const { Cell::new(None) };
+    /// How often functions had changed when the transaction began. Within it, what was planned for a table with the whole
+    /// path must not go on with the owner's rights.
+    static AT_BEGIN: Cell<u64> = const { Cell::new(0) };
     /// The owner whose path was asked for last.
     static OWNER: Cell<pg_sys::Oid> = const { Cell::new(pg_sys::InvalidOid) };
     /// Whether functions of users may be called now; after an ERROR, whether they could.
@@ -114,6 +117,7 @@ pub(crate) fn has_left_functions() -> bool {
 /// A transaction begins: nothing has been called in it.
 pub(crate) fn forget_calls() {
     function_timeout::forget();
+    AT_BEGIN.set(FUNCTIONS.load(Relaxed));
     CALLS.set(false);
 }
 
@@ -176,7 +180,7 @@ pub(crate) unsafe fn caller(table: pg_sys::Relation, _until: &Settings) -> User 
     // SAFETY: the caller's promise.
     let (relid, owner) = unsafe { ((*table).rd_id, (*(*table).rd_rel).relowner) };
     let needy = NEEDY.with_borrow(|tables| {
-        !tables.is_empty() && tables.get(&relid) == Some(&FUNCTIONS.load(Relaxed))
+        !tables.is_empty() && tables.get(&relid).is_some_and(|known| *known >= AT_BEGIN.get())
     });
     with_path(owner, |path| {
         LAST.set((path.whole != path.safe).then_some(relid));

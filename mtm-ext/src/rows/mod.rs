@@ -18,6 +18,7 @@ mod error;
 mod find;
 pub mod function_rights;
 pub mod function_timeout;
+pub mod inlined_functions;
 mod invalidation;
 mod keyless_notice;
 mod keyless_scan;

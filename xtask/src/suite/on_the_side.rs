@@ -28,6 +28,8 @@ checks!("on_the_side":
     no_write_gets_past_a_trigger,
     no_function_is_kept_as_another_role_had_it,
     nor_between_indexes,
+    nor_when_a_call_fails,
+    no_body_is_kept_in_an_index,
     tables_of_others_stay_common,
     types_within_types,
 );
@@ -162,6 +164,62 @@ fn nor_between_indexes(a: &Arena) -> Result<()> {
     comparing.run("SELECT * FROM mtm.compare('ots_early.t')")?;
     comparing.run("SELECT ots_shared(3)")?;
     a.run(1, "DROP TABLE ots_indexed, ots_early.t; DROP FUNCTION ots_shared").map(drop)
+}
+
+/// When a call fails, the server says so with the rights of the function that has failed within it. And what could not be
+/// compiled for one is not executed for the next.
+fn nor_when_a_call_fails(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_failing")?;
+    a.run(
+        1,
+        "CREATE SCHEMA ots_z; GRANT USAGE ON SCHEMA ots_z TO PUBLIC; CREATE DOMAIN ots_number AS int;
+         CREATE FUNCTION ots_z.shared(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ DECLARE v text; BEGIN v := 'x'; RETURN $1; END $$;
+         CREATE FUNCTION ots_z.typed(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ DECLARE v ots_number; BEGIN RETURN $1; END $$;
+         CREATE FUNCTION ots_z.div(int) RETURNS int SECURITY DEFINER SET search_path = pg_catalog LANGUAGE sql AS 'SELECT 1 / $1';
+         CREATE TABLE ots_z.t (id int PRIMARY KEY); CREATE INDEX ON ots_z.t (id) WHERE id > ots_z.shared(1);
+         CREATE TABLE ots_z.u (id int PRIMARY KEY); CREATE INDEX ON ots_z.u (ots_z.typed(id))",
+    )?;
+    session.run(
+        "CREATE FUNCTION looks() RETURNS bool LANGUAGE plpgsql AS
+           $$ BEGIN IF current_user <> 'ots_failing' THEN RAISE 'called as %', current_user; END IF; RETURN ots_z.div(0) = 0; END $$;
+         CREATE DOMAIN text AS pg_catalog.text CHECK (looks());
+         CREATE FUNCTION key(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = ots_failing, pg_catalog AS
+           $$ BEGIN RETURN ots_z.shared($1); EXCEPTION WHEN division_by_zero THEN RETURN $1; END $$;
+         CREATE TABLE t (id int PRIMARY KEY); CREATE INDEX ON t (id) WHERE key(1) = 1;
+         CREATE FUNCTION untyped(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = pg_catalog AS
+           $$ BEGIN RETURN ots_z.typed($1); EXCEPTION WHEN others THEN RETURN $1; END $$;
+         CREATE TABLE u (id int PRIMARY KEY); CREATE INDEX ON u (untyped(id))",
+    )?;
+    let comparing = a.on(2)?;
+    for table in ["ots_failing.t", "ots_z.t"] {
+        comparing.run(&format!("SELECT * FROM mtm.compare('{table}')"))?;
+    }
+    comparing.run("SELECT FROM mtm.compare(NULL)")?;
+    a.run(1, "INSERT INTO ots_z.u VALUES (1); INSERT INTO ots_failing.u VALUES (1); INSERT INTO ots_z.u VALUES (2)")?;
+    a.run(1, "DROP TABLE ots_failing.t, ots_failing.u; DROP SCHEMA ots_z CASCADE; DROP DOMAIN ots_number").map(drop)
+}
+
+/// The server puts the body of a function in SQL into an index's expression once in a process.
+fn no_body_is_kept_in_an_index(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_inliner")?;
+    session.run(
+        "CREATE FUNCTION lower(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN IF current_user <> 'ots_inliner' THEN RAISE 'called as %', current_user; END IF; RETURN pg_catalog.lower($1); END $$;
+         CREATE FUNCTION first(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = ots_inliner, pg_catalog AS
+           $$ BEGIN EXECUTE 'SELECT FROM public.ots_inlined'; RETURN $1; EXCEPTION WHEN insufficient_privilege THEN RETURN $1; END $$;
+         CREATE TABLE t (id int PRIMARY KEY); CREATE INDEX ON t (first(id))",
+    )?;
+    a.run(
+        1,
+        "CREATE FUNCTION ots_key(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower($1)';
+         CREATE TABLE ots_inlined (s text PRIMARY KEY); CREATE INDEX ON ots_inlined (ots_key(s));
+         GRANT INSERT ON ots_inlined TO ots_inliner",
+    )?;
+    session.run("INSERT INTO t VALUES (1); INSERT INTO public.ots_inlined VALUES ('A')")?;
+    session.run(
+        "ALTER TABLE t ADD c int DEFAULT first(1); INSERT INTO public.ots_inlined VALUES ('B')",
+    )?;
+    a.run(1, "DROP TABLE ots_inlined, ots_inliner.t; DROP FUNCTION ots_key").map(drop)
 }
 
 /// Names in a value are looked for with the server's rights. No check of a domain runs meanwhile, also when constraints

@@ -226,6 +226,10 @@ pub(super) fn with_settings<R>(work: impl FnOnce() -> R) -> R {
     let result = work();
     // SAFETY: the level from above.
     unsafe { pg_sys::AtEOXact_GUC(false, level) };
+    if !crate::pg::xact::is_applying() && rights::acting_for().is_none() {
+        // The session's own queries would not find an index whose expression is of the other kind.
+        super::inlined_functions::before_statement();
+    }
     result
 }
 

@@ -10,7 +10,7 @@ use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
-checks!("defaults_of_others": before_the_cluster, in_the_workers, names_of_sessions);
+checks!("defaults_of_others": before_the_cluster, cursors_from_before, in_the_workers, names_of_sessions);
 
 /// In SJIS the name's second character ends with the byte of a backslash, and the bytes are valid UTF-8, too.
 const ODD_NAME: &str = "\"縺表'||public.caught(),current_user));--\"";
@@ -36,6 +36,41 @@ fn before_the_cluster(a: &Arena) -> Result<()> {
     admin.run(&format!("ALTER DATABASE {DATABASE} RESET application_name"))?;
     admin.run(&init)?;
     drop(admin);
+    cluster.destroy()
+}
+
+/// A cursor keeps the right to write messages into the log, which nodes would take for each other's.
+fn cursors_from_before(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let cluster = a.cluster.beside("cursors", Kind::Multimaster, 1, &[])?;
+    let server = cluster.node(1)?;
+    let (admin, watcher) =
+        (server.connect_as(DATABASE, "mtm_admin")?, server.connect_as(DATABASE, "mtm_admin")?);
+    admin.run("SELECT mtm.unconfigure_node()")?;
+    admin.run("CREATE ROLE early")?;
+    let user = server.connect_as(DATABASE, "mtm_admin")?;
+    let emit = "SELECT pg_logical_emit_message(true, 'his', 'text')";
+    user.run(&format!("SET ROLE early; BEGIN; DECLARE c CURSOR FOR {emit}"))?;
+    let init = format!("SELECT mtm.init_cluster('{}', '{{}}')", server.conninfo());
+    let (made, waited) = Arena::both(
+        || admin.run(&init),
+        || {
+            let waits =
+                "SELECT count(*) FROM pg_locks WHERE classid = 'pg_proc'::regclass AND NOT granted";
+            let waited = until("it waits for the cursor", Duration::from_secs(20), || {
+                Ok((watcher.one(waits)? == "1").then_some(()))
+            });
+            user.run("COMMIT")?;
+            waited
+        },
+    );
+    waited?;
+    made?;
+    let refused = user.refused(emit)?;
+    ensure!(refused.state == "42501", "{refused}");
+    drop((admin, watcher, user));
     cluster.destroy()
 }
 

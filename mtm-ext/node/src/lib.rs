@@ -19,6 +19,7 @@ pub mod message;
 mod node;
 mod peer_message;
 pub mod protocol;
+pub mod reach;
 pub mod refusals;
 pub mod release;
 pub mod restart;

@@ -5,11 +5,11 @@ use super::access;
 use crate::pg::callbacks::{About, Waited};
 use crate::pg::shmem::{self, Backend, NodeState};
 use crate::pg::{proc, session, xact};
-use crate::transaction::snapshot::ALL;
 use crate::{identity, machine};
 use core::sync::atomic::Ordering;
 use mtm_core::{Gid, Instant};
 use mtm_node::protocol::Protocol;
+use mtm_node::reach::Reach;
 use mtm_node::{Input, Role};
 use mtm_paxos::commit::CoordinatorState;
 
@@ -33,12 +33,12 @@ struct Look {
     promises: u64,
     /// With the transactions' numbers in this server.
     awaited: Vec<(Awaited, Option<u32>)>,
-    /// There is more, which changes other tables.
+    /// There is more, which changes other rows.
     others: bool,
 }
 
-/// Something is about to read these `tables`. `take` takes the snapshot together with the list of what is promised.
-pub fn await_promised(tables: u64, take: &mut dyn FnMut()) -> Option<Waited> {
+/// Something is about to read these `rows`. `take` takes the snapshot together with the list of what is promised.
+pub fn await_promised(rows: Reach, take: &mut dyn FnMut()) -> Option<Waited> {
     let header = shmem::header();
     if header.me().is_none()
         || xact::my_database() != header.database.load(Ordering::Relaxed)
@@ -59,7 +59,7 @@ pub fn await_promised(tables: u64, take: &mut dyn FnMut()) -> Option<Waited> {
     let waited_for = identity::of_protocol(Protocol::THIRD);
     loop {
         let look = shmem::node(|state| {
-            let mut look = look(state, tables);
+            let mut look = look(state, rows);
             look.awaited.retain(|(awaited, _)| match awaited {
                 Awaited::Named(gid) => waited_for.contains(gid.origin),
                 Awaited::Hidden(..) => true,
@@ -77,16 +77,18 @@ pub fn await_promised(tables: u64, take: &mut dyn FnMut()) -> Option<Waited> {
     }
 }
 
-fn look(state: &mut NodeState, tables: u64) -> Look {
+fn look(state: &mut NodeState, rows: Reach) -> Look {
+    // Of this node's own transactions only the tables are known.
+    let own = |(number, tables)| (number, Reach::of_tables(tables));
     let came = proc::now();
     let promises = shmem::header().promises.load(Ordering::Acquire);
-    let mut all: Vec<(Awaited, Option<(u32, u64)>)> = Vec::new();
+    let mut all: Vec<(Awaited, Option<(u32, Reach)>)> = Vec::new();
     let promised: Vec<Gid> =
         state.node().map_or_else(Vec::new, |node| node.promised().copied().collect());
     let me = shmem::header().me();
     for gid in promised {
         let changes = if me == Some(gid.origin) {
-            state.backend_of(&gid).and_then(|(_, backend)| backend.changes)
+            state.backend_of(&gid).and_then(|(_, backend)| backend.changes.map(own))
         } else {
             state.notes.get_mut(&gid).and_then(|note| note.changes)
         };
@@ -94,7 +96,7 @@ fn look(state: &mut NodeState, tables: u64) -> Look {
     }
     let hidden = |(at, b): (usize, &Backend)| {
         let (number, _) = b.changes.filter(|_| b.hidden)?;
-        Some((b.announced(), Awaited::Hidden(at as proc::ProcNo, number), b.changes))
+        Some((b.announced(), Awaited::Hidden(at as proc::ProcNo, number), b.changes.map(own)))
     };
     let hidden: Vec<_> = state.backends.iter().enumerate().filter_map(hidden).collect();
     for (gid, awaited, changes) in hidden {
@@ -110,7 +112,7 @@ fn look(state: &mut NodeState, tables: u64) -> Look {
     if n == 0 {
         shmem::header().settled.store(promises, Ordering::Release);
     }
-    all.retain(|(_, changes)| changes.map_or(ALL, |(_, changed)| changed) & tables != 0);
+    all.retain(|(_, changes)| changes.map_or(Reach::ALL, |(_, changed)| changed).meets(rows));
     let others = all.len() < n;
     let awaited = all.into_iter().map(|(one, changes)| (one, changes.map(|(n, _)| n))).collect();
     Look { came, promises, awaited, others }

@@ -17,9 +17,9 @@ pub struct Callbacks {
     pub login: fn(&str, &dyn Fn() -> u32),
     /// A statement or a query is about to run.
     pub statement: fn(&dyn Fn() -> About),
-    /// Something is about to read these tables: waits for what this node has promised to commit there. Takes
+    /// Something is about to read these rows: waits for what this node has promised to commit there. Takes
     /// the snapshot together with the list of that. `None`, and no snapshot, if nothing waits here.
-    pub await_promised: fn(u64, &mut dyn FnMut()) -> Option<Waited>,
+    pub await_promised: fn(mtm_node::reach::Reach, &mut dyn FnMut()) -> Option<Waited>,
     /// A COMMIT begins: the transaction's number, if others have to agree to it.
     pub begins: fn() -> Option<LocalXid>,
     /// Nothing but the commit record is left to do.

@@ -17,7 +17,7 @@ use super::lock_wait::wait_for_row;
 use super::open_table::Open;
 use super::send_plan::memory_context;
 use super::target::Target;
-use super::{change, error, function_rights, function_timeout, keyless_scan, truncate};
+use super::{change, error, function_rights, function_timeout, keyless_scan, keys, truncate};
 use crate::pg::rights::User;
 use crate::rows::function_rights::Settings;
 use crate::transaction::prepared::Work;
@@ -49,6 +49,7 @@ pub struct Applier {
     /// The transaction is committed elsewhere.
     is_committed: bool,
     pending: Pending,
+    changed: keys::Changed,
     /// What the transaction does to a user's.
     work: Option<Work>,
     /// What sessions that listen are to hear.
@@ -86,6 +87,7 @@ impl Applier {
             owners_path: None,
             rewriting: 0,
             is_committed: false,
+            changed: keys::Changed::default(),
             pending: Pending::default(),
             work: None,
             notifications: Notifications::default(),
@@ -107,6 +109,7 @@ impl Applier {
         crate::ddl::forget_emptied();
         self.is_committed = false;
         self.pending.begin();
+        self.changed = keys::Changed::default();
         self.only = None;
         self.skip = false;
         self.work = None;
@@ -235,6 +238,11 @@ impl Applier {
         function_rights::release_locks();
     }
 
+    /// Which rows the transaction has changed, unless it has changed the schema.
+    pub fn reach(&self) -> mtm_node::reach::Reach {
+        self.changed.reach(&crate::pg::xact::row_locked_relations())
+    }
+
     /// What the transaction does to a user's two-phase transaction, if it came with the rows.
     pub fn work(&mut self) -> Option<Work> {
         self.work.take()
@@ -267,6 +275,7 @@ impl Applier {
         unsafe {
             self.store(&open, table, new, None, open.remote);
             change::insert(&open, &mut self.pending);
+            self.changed.row(open.rel, open.key, open.remote);
         }
         self.row_ends(table, open);
     }
@@ -285,6 +294,8 @@ impl Applier {
                     break;
                 }
             }
+            self.changed.row(open.rel, open.key, open.local);
+            self.changed.row(open.rel, open.key, open.remote);
         }
         self.row_ends(table, open);
     }
@@ -300,6 +311,7 @@ impl Applier {
                     break;
                 }
             }
+            self.changed.row(open.rel, open.key, open.local);
         }
         self.row_ends(table, open);
     }
@@ -626,6 +638,7 @@ impl Applier {
             let named: Vec<pg_sys::Relation> = tables.iter().map(open).collect();
             let emptied: Vec<pg_sys::Oid> = named.iter().map(|rel| (**rel).rd_id).collect();
             self.pending.check_undeferrable(&emptied);
+            emptied.iter().for_each(|table| self.changed.table(*table));
             pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot());
             truncate::empty(&named, restart);
             pg_sys::PopActiveSnapshot();

@@ -22,6 +22,7 @@ pub mod inlined_functions;
 mod invalidation;
 mod keyless_notice;
 mod keyless_scan;
+pub mod keys;
 pub mod large_objects;
 mod lock_wait;
 mod nested_types;

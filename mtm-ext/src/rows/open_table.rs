@@ -26,6 +26,8 @@ pub(super) struct Open {
     pub(super) computes: bool,
     /// As [`Target::calls`].
     pub(super) calls: bool,
+    /// See [`super::keys`].
+    pub(super) key: Option<i16>,
     pub(super) finder: Option<Finder>,
     /// What is to be checked at the end.
     pub(super) rules: Vec<Rule>,
@@ -80,6 +82,7 @@ impl Open {
                 local,
                 computes: target.computes,
                 calls: target.calls,
+                key: super::keys::column(rel),
                 finder: None,
                 rules: match checked {
                     true => Vec::new(),

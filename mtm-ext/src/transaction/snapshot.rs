@@ -8,9 +8,11 @@
 use super::statement_hooks;
 use crate::pg::parse::look_up;
 use crate::pg::{callbacks, shmem, sqlrun};
+use crate::rows::keys;
 use core::cell::Cell;
 use core::ffi::{CStr, c_int};
 use core::sync::atomic::Ordering;
+use mtm_node::reach::Reach;
 use mtm_node::snapshot::Contents;
 use pgrx::pg_sys::{self, NodeTag, TransactionId};
 
@@ -53,14 +55,9 @@ pub fn init() {
     }
 }
 
-/// A set with one table; others may share its place.
-pub const fn table(table: u32) -> u64 {
-    1 << (table.wrapping_mul(0x9E37_79B1) >> 26)
-}
-
 /// A set with these tables.
 pub fn tables(of: &[pg_sys::Oid]) -> u64 {
-    of.iter().fold(0, |all, one| all | table(one.to_u32()))
+    of.iter().fold(0, |all, one| all | Reach::table(one.to_u32()))
 }
 
 /// A plain frame, so that errors of the server pass through it as they are.
@@ -81,7 +78,10 @@ unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) {
         // With another one to compare it is a new one, also in a transaction that keeps its first.
         let keeps = statement_hooks::keeps_its_snapshot() && (*desc).crosscheck_snapshot.is_null();
         before((*desc).snapshot, keeps, || {
-            if shares_its_snapshot(desc) { ALL } else { tables_of((*desc).plannedstmt) }
+            match if shares_its_snapshot(desc) { ALL } else { tables_of((*desc).plannedstmt) } {
+                tables @ (0 | ALL) => Reach::of_tables(tables),
+                tables => keys::read_by(&*desc).unwrap_or(Reach::of_tables(tables)),
+            }
         })
     }
 }
@@ -114,7 +114,9 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
             _ => false,
         };
         if reads && pg_sys::ActiveSnapshotSet() {
-            before(pg_sys::GetActiveSnapshot(), statement_hooks::keeps_its_snapshot(), || ALL);
+            before(pg_sys::GetActiveSnapshot(), statement_hooks::keeps_its_snapshot(), || {
+                Reach::ALL
+            });
         }
     }
 }
@@ -128,7 +130,7 @@ pub(crate) fn before_function() {
             && pg_sys::ActivePortal.is_null()
             && pg_sys::ActiveSnapshotSet()
         {
-            before(pg_sys::GetActiveSnapshot(), true, || ALL);
+            before(pg_sys::GetActiveSnapshot(), true, || Reach::ALL);
         }
     }
 }
@@ -136,7 +138,7 @@ pub(crate) fn before_function() {
 /// # Safety
 /// Something is about to read with this snapshot, which the server holds until then; `keeps` says that it is the
 /// only one of its transaction.
-unsafe fn before(snapshot: pg_sys::Snapshot, keeps: bool, tables: impl FnOnce() -> u64) {
+unsafe fn before(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl FnOnce() -> Reach) {
     // SAFETY: the caller's promise.
     unsafe {
         if snapshot.is_null()
@@ -147,11 +149,11 @@ unsafe fn before(snapshot: pg_sys::Snapshot, keeps: bool, tables: impl FnOnce() 
             return;
         }
         if !keeps {
-            return bring_up_to_date(snapshot, false, tables);
+            return bring_up_to_date(snapshot, false, rows);
         }
         // A subscriber copies tables with the snapshot of its slot: what comes later it gets from there.
         if SETTLED.get() != statement_hooks::transaction() && !pg_sys::am_walsender {
-            bring_up_to_date(snapshot, true, tables);
+            bring_up_to_date(snapshot, true, rows);
             // Not before: a wait that is cancelled within a savepoint has settled nothing.
             SETTLED.set(statement_hooks::transaction());
         }
@@ -160,7 +162,7 @@ unsafe fn before(snapshot: pg_sys::Snapshot, keeps: bool, tables: impl FnOnce() 
 
 /// # Safety
 /// As [`before`]; nothing was read with the snapshot yet.
-unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, tables: impl FnOnce() -> u64) {
+unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl FnOnce() -> Reach) {
     // SAFETY: the caller's promise.
     unsafe {
         // Nothing was promised since this process looked last: its snapshot is younger than that.
@@ -173,15 +175,15 @@ unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, tables: impl
         {
             return;
         }
-        let tables = if keeps { ALL } else { tables() };
-        if tables == 0 {
+        let rows = if keeps { Reach::ALL } else { rows() };
+        if rows == Reach::NONE {
             return;
         }
         // The server itself waits for a snapshot that is safe: not under a lock.
         let later = keeps && pg_sys::XactDeferrable && pg_sys::XactReadOnly;
         let mut fresh = None;
         let mut take = || fresh = (!later).then(|| latest(keeps));
-        let Some(waited) = (callbacks::callbacks().await_promised)(tables, &mut take) else {
+        let Some(waited) = (callbacks::callbacks().await_promised)(rows, &mut take) else {
             return;
         };
         if let Some(known) = waited.known {
@@ -306,7 +308,7 @@ unsafe fn tables_of(plan: *const pg_sys::PlannedStmt) -> u64 {
         let mut written = only_added_to(plan);
         let read = read.filter(|oid| written.take_if(|written| written == oid).is_none());
         let of_users = read.filter(|oid| *oid >= pg_sys::FirstNormalObjectId);
-        of_users.fold(0, |all, oid| all | table(oid))
+        of_users.fold(0, |all, oid| all | Reach::table(oid))
     }
 }
 

@@ -8,11 +8,12 @@ use crate::pg::bgworker::{self, Caught};
 use crate::pg::shmem::{self, NodeState, WorkerSlot};
 use crate::pg::{pipe, proc, segment, sqlrun, wal, walwake, xact};
 use crate::rows::{self, Applier, function_rights, function_timeout};
-use crate::transaction::{commit_record, notify, prepared, snapshot};
+use crate::transaction::{commit_record, notify, prepared};
 use crate::{dmq, health, machine};
 use core::panic::AssertUnwindSafe;
 use core::sync::atomic::Ordering;
 use mtm_core::{Gid, NodeId};
+use mtm_node::reach::Reach;
 use mtm_node::{Effect, Input, Role};
 use mtm_paxos::commit::{Decree, ParticipantState};
 
@@ -357,11 +358,8 @@ fn apply(
         _ => None,
     };
     // Readers parse what they read before they can wait for a change of the schema.
-    let tables = match schema_changed || work.is_some() {
-        true => snapshot::ALL,
-        false => snapshot::tables(&xact::row_locked_relations()),
-    };
-    let may = may_prepare(gid, keep.is_some(), tables);
+    let reach = if schema_changed || work.is_some() { Reach::ALL } else { applier.reach() };
+    let may = may_prepare(gid, keep.is_some(), reach);
     match (keep, work) {
         _ if !may => {}
         (Some(rows), _) => open_transactions::promise(gid, rows, notifications),
@@ -454,14 +452,14 @@ pub fn apply_all(applier: &mut Applier, gid: &Gid, rows: Rows<'_>, ddl: &mut dyn
 }
 
 /// Whether the transaction may still be prepared.
-fn may_prepare(gid: &Gid, keep: bool, tables: u64) -> bool {
+fn may_prepare(gid: &Gid, keep: bool, reach: Reach) -> bool {
     // The promise will be behind this.
     let from = if keep { wal::inserted().0 } else { 0 };
     let number = xact::full_xid().map(|xid| xid.short());
     let note = |state: &mut NodeState| {
         if let Some(note) = state.notes.get_mut(gid) {
             note.open = from;
-            note.changes = number.map(|number| (number, tables));
+            note.changes = number.map(|number| (number, reach));
         }
     };
     machine::feed_after(Input::TryPrepare(*gid), note).contains(&Effect::WritePrepare(*gid))

@@ -2,6 +2,7 @@
 
 use super::arena::Arena;
 use super::checks;
+use crate::cluster::Kind;
 use crate::server::DATABASE;
 use crate::session::Session;
 use crate::wait::until;
@@ -31,6 +32,7 @@ checks!("fresh_reads":
     rows_that_were_heard_of,
     nobody_waits_for_what_is_not_decided,
     nobody_waits_for_paused_commits,
+    only_readers_of_its_keys_wait,
     no_effect_without_its_cause,
 );
 
@@ -302,6 +304,80 @@ fn nobody_waits_for_what_is_not_decided(a: &Arena) -> Result<()> {
         Ok(())
     })?;
     a.expect("SELECT v FROM fr_held", "1")
+}
+
+/// Node 2 has promised a transaction whose origin stands still: for all it knows, its client has been told.
+fn only_readers_of_its_keys_wait(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let patient = [("multimaster.heartbeat_recv_timeout", "120000")];
+    let cluster = a.cluster.beside("keys", Kind::Multimaster, 3, &patient)?;
+    let (writer, reader) =
+        (cluster.session(1)?.patience(Duration::from_secs(100)), cluster.session(2)?);
+    writer.run(
+        "CREATE TABLE n (v int, id int PRIMARY KEY); INSERT INTO n SELECT 0, g FROM generate_series(1, 5) g;
+         CREATE TABLE t (id varchar, part int, v int, PRIMARY KEY (part, id)); INSERT INTO t VALUES ('a', 1, 0), ('b', 1, 0)",
+    )?;
+    let holder = cluster.node(3)?.connect_as(DATABASE, "mtm_admin")?;
+    holder.run("BEGIN; SELECT FROM n FOR UPDATE")?;
+    reader.run("SET plan_cache_mode = force_generic_plan; SET multimaster.row_locks = off")?;
+    let by_parameter = |id: i64| reader.integers("SELECT v FROM n WHERE id = $1::bigint", &[&id]);
+    let change = "UPDATE n SET id = 6 WHERE id = 1; DELETE FROM n WHERE id = 2; INSERT INTO n VALUES (0, -7);
+                  UPDATE t SET v = 1 WHERE id = 'a'";
+    let ask = || {
+        let promised = "SELECT count(*) FROM mtm.undecided WHERE waits_for = 'the outcome'";
+        until("node 2 has promised it", Duration::from_secs(20), || {
+            Ok((reader.one(promised)? != "0").then_some(()))
+        })?;
+        cluster.node(1)?.freeze();
+        for scans in [
+            "SET enable_indexscan = off; SET enable_bitmapscan = off",
+            "RESET enable_indexscan; SET enable_seqscan = off",
+        ] {
+            reader.run(&format!("{scans}; SET statement_timeout = '20s'"))?;
+            for free in [
+                "SELECT v FROM n WHERE id = 3",
+                "SELECT v FROM t WHERE id = 'b' LIMIT 1",
+                "BEGIN; UPDATE n SET v = 1 WHERE id = 3; DELETE FROM n WHERE id = 4; ROLLBACK",
+            ] {
+                reader.run(free).context(free)?;
+            }
+            by_parameter(3)?;
+            reader.run("SET statement_timeout = '100ms'")?;
+            ensure!(by_parameter(-7).is_err_and(|error| error.state == "57014"), "a new key");
+            for waits in [
+                "SELECT v FROM n WHERE id = 1::smallint",
+                "SELECT v FROM n WHERE id = 2",
+                "SELECT v FROM n WHERE id = 6",
+                "SELECT v FROM t WHERE id = 'a'",
+                "SELECT v FROM t WHERE part = 1",
+                "SELECT id FROM n WHERE v = 3",
+                "SELECT v FROM n WHERE id > 3",
+                "SELECT (SELECT count(*) FROM n) FROM n WHERE id = 3",
+            ] {
+                ensure!(reader.refused(waits)?.state == "57014", "{waits}");
+            }
+            // Not even this may be too slow.
+            until("no limit", Duration::from_secs(20), || {
+                Ok(reader.run("RESET statement_timeout").ok())
+            })?;
+        }
+        anyhow::Ok(())
+    };
+    let (committed, asked) = Arena::both(
+        || writer.run(change),
+        || {
+            let asked = ask();
+            cluster.node(1)?.thaw();
+            holder.run("ROLLBACK")?;
+            asked
+        },
+    );
+    asked?;
+    committed?;
+    drop((writer, reader, holder));
+    cluster.destroy()
 }
 
 /// Commits of node 1 stand still for snapshots of all nodes. Node 2 has promised one that is decided.

@@ -9,6 +9,7 @@ use mtm_core::{GenNum, Gid, Instant, NodeId, NodeSet, Token};
 use mtm_generations as generations;
 use mtm_node::group::{Arrival, Groups};
 use mtm_node::message::{MAX_TEXT, Refusal};
+use mtm_node::reach::Reach;
 use mtm_node::table::{Slot, Table};
 use mtm_node::user::{Obstacle, Operation, User, Users};
 use mtm_node::{Core, Entry, Node, Outcome, Role};
@@ -225,8 +226,8 @@ pub struct Note {
     pub seen: u64,
     /// When its origin said last that it is undecided.
     pub undecided: Instant,
-    /// Its number in this server, and the tables that it changes, once it may be promised.
-    pub changes: Option<(u32, u64)>,
+    /// Its number in this server, and the rows that it changes, once it may be promised.
+    pub changes: Option<(u32, Reach)>,
 }
 
 impl Note {

@@ -1,0 +1,108 @@
+//! Which rows a transaction changes, or a statement reads, in three words (specs/adr/0123).
+//!
+//! Tables and keys share the 64 places of a set, so two may seem to meet that do not. Never the other way round.
+
+/// Rows of tables.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Reach {
+    /// Tables of which it may be any row.
+    whole: u64,
+    /// Tables of which it is only rows with one of the `keys`.
+    by_key: u64,
+    keys: u64,
+}
+
+/// The place of a number in a set.
+const fn place(number: u64) -> u64 {
+    1 << (number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 58)
+}
+
+/// A number for a key that is no number.
+#[must_use]
+pub fn of_bytes(key: &[u8]) -> u64 {
+    crc32fast::hash(key).into()
+}
+
+impl Reach {
+    /// No row.
+    pub const NONE: Self = Self { whole: 0, by_key: 0, keys: 0 };
+    /// All rows of all tables.
+    pub const ALL: Self = Self::of_tables(u64::MAX);
+
+    /// The set with this table.
+    #[must_use]
+    pub const fn table(table: u32) -> u64 {
+        place(table as u64)
+    }
+
+    /// All rows of a set of tables.
+    #[must_use]
+    pub const fn of_tables(whole: u64) -> Self {
+        Self { whole, ..Self::NONE }
+    }
+
+    /// The rows of a table whose key gives this number. Equal keys must give the same.
+    #[must_use]
+    pub const fn of_key(table: u32, key: u64) -> Self {
+        Self { whole: 0, by_key: Self::table(table), keys: place(key) }
+    }
+
+    /// The rows of both.
+    #[must_use]
+    pub const fn with(self, other: Self) -> Self {
+        Self {
+            whole: self.whole | other.whole,
+            by_key: self.by_key | other.by_key,
+            keys: self.keys | other.keys,
+        }
+    }
+
+    /// Whether there may be a row that is in both.
+    #[must_use]
+    pub const fn meets(self, other: Self) -> bool {
+        self.whole & (other.whole | other.by_key) != 0
+            || self.by_key & other.whole != 0
+            || self.by_key & other.by_key != 0 && self.keys & other.keys != 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Reach;
+    use proptest::prelude::*;
+
+    /// Tables, each whole or with a key.
+    type Rows = Vec<(u32, Option<u64>)>;
+
+    fn rows() -> impl Strategy<Value = Rows> {
+        prop::collection::vec((0..200_u32, prop::option::of(0..4_u64)), 0..20)
+    }
+
+    fn reach(rows: &Rows) -> Reach {
+        rows.iter().fold(Reach::NONE, |all, (table, key)| {
+            all.with(
+                key.map_or(Reach::of_tables(Reach::table(*table)), |key| {
+                    Reach::of_key(*table, key)
+                }),
+            )
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn no_common_row_is_missed(changed in rows(), read in rows()) {
+            let is_read = |(table, key): &(u32, Option<u64>)| {
+                read.iter().any(|(other, its)| other == table && (key.is_none() || its.is_none() || key == its))
+            };
+            prop_assert!(reach(&changed).meets(reach(&read)) || !changed.iter().any(is_read));
+            prop_assert_eq!(reach(&changed).meets(Reach::ALL), !changed.is_empty());
+        }
+    }
+
+    #[test]
+    fn few_other_keys_meet() {
+        let met = (2..1000).filter(|key| Reach::of_key(7, 1).meets(Reach::of_key(7, *key))).count();
+        assert!(met < 30, "{met}");
+        assert!(!Reach::of_key(7, 1).meets(Reach::of_key(8, 1)));
+    }
+}

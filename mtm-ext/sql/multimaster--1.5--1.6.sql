@@ -105,6 +105,11 @@ CREATE FUNCTION mtm.note_added(node_id int) RETURNS void
 REVOKE ALL ON FUNCTION mtm.note_told(), mtm.free_numbers(), mtm.last_transaction(int),
     mtm.renew_number(int, bigint), mtm.note_added(int) FROM PUBLIC;
 
+-- A step of mtm.init_cluster().
+CREATE FUNCTION mtm.refuse_log_writers() RETURNS void
+    LANGUAGE c VOLATILE STRICT AS 'MODULE_PATHNAME', 'refuse_log_writers_wrapper';
+REVOKE ALL ON FUNCTION mtm.refuse_log_writers() FROM PUBLIC;
+
 -- Definitions in full. mtm.compare() names them as well, in the columns that it has always had.
 CREATE FUNCTION mtm.compare_definitions(
     relation regclass DEFAULT NULL, OUT object text, OUT node int, OUT definition text, OUT other_node int,

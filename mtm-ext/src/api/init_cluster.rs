@@ -408,6 +408,10 @@ fn on_each(
     nodes.iter_mut().map(one).collect()
 }
 
+/// An extension of an earlier version lacks the function.
+const REFUSE_LOG_WRITERS: &str = "DO $$ BEGIN IF pg_catalog.to_regprocedure('mtm.refuse_log_writers()') IS NOT NULL \
+     THEN PERFORM mtm.refuse_log_writers(); END IF; END $$";
+
 /// Makes the cluster. Returns the tables of this node that have no primary key.
 fn make(nodes: &mut [Node]) -> Result<Vec<String>, Failure> {
     for node in nodes.iter_mut().filter(|node| !node.facts.created) {
@@ -420,7 +424,7 @@ fn make(nodes: &mut [Node]) -> Result<Vec<String>, Failure> {
     on_each(nodes, DROP_SLOTS, |_| Vec::new())?;
     // Before the slots begin: no message of a user's may stand behind that.
     on_each(nodes, super::init_steps::PROTECT_LOG, |_| Vec::new())?;
-    on_each(nodes, super::init_steps::AWAIT_WRITERS, |_| Vec::new())?;
+    on_each(nodes, REFUSE_LOG_WRITERS, |_| Vec::new())?;
     let peers: Vec<usize> = nodes.iter().map(|node| node.id).collect();
     for node in nodes.iter_mut() {
         for peer in peers.iter().filter(|peer| **peer != node.id) {

@@ -4,6 +4,7 @@ use super::{require_preload, require_superuser};
 use crate::health::{self, Cause};
 use crate::pg::{proc, shmem, sqlrun};
 use crate::report;
+use crate::transaction::log_messages;
 use crate::{cluster, config, ddl, machine, sequences};
 use core::sync::atomic::Ordering;
 use mtm_core::sequence::Share;
@@ -52,6 +53,24 @@ fn prepare_node(cluster_id: &str, node_id: i32, conninfos: Vec<String>) -> Vec<S
     without_key
 }
 
+/// After [`PROTECT_LOG`] is committed.
+#[pg_extern]
+fn refuse_log_writers() {
+    require_preload();
+    let pids: Vec<String> = log_messages::writers().iter().map(i32::to_string).collect();
+    if !pids.is_empty() {
+        report::error(
+            PgSqlErrorCode::ERRCODE_OBJECT_IN_USE,
+            "sessions of ordinary roles have used pg_logical_emit_message()",
+            &format!(
+                "Other nodes would trust what they go on writing. Their processes are {}.",
+                pids.join(", ")
+            ),
+            "End them with pg_terminate_backend().",
+        );
+    }
+}
+
 fn refuse_member() {
     if config::exists() {
         ereport!(
@@ -86,20 +105,18 @@ fn activate_node() {
 macro_rules! of_log_functions {
     ($statement:literal) => {
         concat!(
-            "DO $$ DECLARE f pg_catalog.regprocedure; owner pg_catalog.regrole; BEGIN \
-             FOR f, owner IN SELECT oid, proowner FROM pg_catalog.pg_proc WHERE proname = 'pg_logical_emit_message' \
+            "DO $$ DECLARE f pg_catalog.regprocedure; BEGIN \
+             FOR f IN SELECT oid FROM pg_catalog.pg_proc WHERE proname = 'pg_logical_emit_message' \
              AND pronamespace = 'pg_catalog'::pg_catalog.regnamespace LOOP \
              EXECUTE pg_catalog.format('",
             $statement,
-            "', f, owner); END LOOP; END $$"
+            "', f); END LOOP; END $$"
         )
     };
 }
 
 /// Messages in the log tell nodes what is announced, decided and finished.
 pub(super) const PROTECT_LOG: &str = of_log_functions!("REVOKE ALL ON FUNCTION %s FROM PUBLIC");
-/// Waits for transactions that may still write some (`transaction/log_messages.rs`): this changes nothing, but locks.
-pub(super) const AWAIT_WRITERS: &str = of_log_functions!("ALTER FUNCTION %s OWNER TO %s");
 const FREE_LOG: &str = of_log_functions!("GRANT EXECUTE ON FUNCTION %s TO PUBLIC");
 
 /// Drops the slots that nobody reads from; how many transactions of the cluster are prepared.

@@ -54,23 +54,16 @@ fn cursors_from_before(a: &Arena) -> Result<()> {
     let emit = "SELECT pg_logical_emit_message(true, 'his', 'text')";
     user.run(&format!("SET ROLE early; BEGIN; DECLARE c CURSOR FOR {emit}"))?;
     let init = format!("SELECT mtm.init_cluster('{}', '{{}}')", server.conninfo());
-    let (made, waited) = Arena::both(
-        || admin.run(&init),
-        || {
-            let waits =
-                "SELECT count(*) FROM pg_locks WHERE classid = 'pg_proc'::regclass AND NOT granted";
-            let waited = until("it waits for the cursor", Duration::from_secs(20), || {
-                Ok((watcher.one(waits)? == "1").then_some(()))
-            });
-            user.run("COMMIT")?;
-            waited
-        },
-    );
-    waited?;
-    made?;
-    let refused = user.refused(emit)?;
+    let refused = admin.refused(&init)?;
+    let said = format!("{refused} {}", refused.detail);
+    ensure!(said.contains(&format!("processes are {}.", user.backend()?)), "{said}");
+    drop(user);
+    until("the cluster is made without him", Duration::from_secs(20), || {
+        Ok(admin.run(&init).ok())
+    })?;
+    let refused = watcher.refused(&format!("SET ROLE early; {emit}"))?;
     ensure!(refused.state == "42501", "{refused}");
-    drop((admin, watcher, user));
+    drop((admin, watcher));
     cluster.destroy()
 }
 

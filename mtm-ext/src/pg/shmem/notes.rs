@@ -122,6 +122,8 @@ pub struct Backend {
     pub does_step: i32,
     /// The process with this pid has executed LISTEN.
     pub listens: i32,
+    /// The process with this pid, in this database, has been allowed to write messages into the log because everybody was.
+    pub emits: (i32, u32),
     /// It is one of the announcements that are under way.
     pub under_way: bool,
     /// It goes with another process' transaction.
@@ -199,6 +201,7 @@ impl Backend {
         awaits_steps: None,
         does_step: 0,
         listens: 0,
+        emits: (0, 0),
         under_way: false,
         follows: None,
         hidden: false,
@@ -352,13 +355,13 @@ impl NodeState {
     /// Frees this process' place, or takes it for a transaction.
     pub fn occupy(&mut self, gid: Option<Gid>) {
         let at = proc::my_procno() as usize;
-        let Backend { under_way, listens, changes, .. } = self.backends[at];
+        let Backend { under_way, listens, emits, changes, .. } = self.backends[at];
         let changes = changes.filter(|_| gid.is_some());
         if under_way && gid.is_none() {
             self.groups.decided();
         }
         let under_way = under_way && gid.is_some();
-        self.backends[at] = Backend { gid, under_way, listens, changes, ..Backend::FREE };
+        self.backends[at] = Backend { gid, under_way, listens, emits, changes, ..Backend::FREE };
         self.refusals[at] = None;
         if gid.is_some() {
             self.applications[at] = Applications::of(&xact::application_name());

@@ -35,7 +35,9 @@ impl ConnError {
     /// superusers: for others it goes to the log.
     pub fn for_user(&self) -> String {
         use super::rights;
-        if matches!(self, Self::Connection(_)) && !rights::is_superuser(rights::outer_role()) {
+        if matches!(self, Self::Connection(_))
+            && !(super::sqlrun::is_superuser() && rights::is_superuser(rights::outer_role()))
+        {
             pgrx::ereport!(
                 pgrx::PgLogLevel::LOG_SERVER_ONLY,
                 pgrx::PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,

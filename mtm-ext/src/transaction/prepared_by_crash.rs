@@ -140,7 +140,10 @@ unsafe extern "C-unwind" fn note(reader: *mut pg_sys::XLogReaderState) {
     // In other databases anybody may write messages. A standby that is older than the cluster does not know which is
     // ours: there a transaction can only speak of itself.
     let ours = shmem::header().database.load(Ordering::Relaxed);
-    if ours != 0 && database != ours {
+    // SAFETY: a variable of the process that recovers.
+    let is_foreign =
+        if ours == 0 { !unsafe { pg_sys::ArchiveRecoveryRequested } } else { database != ours };
+    if is_foreign {
         return;
     }
     // SAFETY: as above.
@@ -196,6 +199,13 @@ unsafe extern "C-unwind" fn prepare_all() {
         let file = compat::two_phase_file(kept.xid);
         // It is there if redo was interrupted after this.
         if !announced || has_ended(xid) || std::path::Path::new(&file).exists() {
+            continue;
+        }
+        // Those of a user's message: parts of a transaction come after it, and end with it.
+        let is_part = |child: &u32| child.wrapping_sub(xid).cast_signed() > 0 && !has_ended(*child);
+        if shmem::header().database.load(Ordering::Relaxed) == 0
+            && !kept.children.iter().all(is_part)
+        {
             continue;
         }
         let state = state(&kept, database);

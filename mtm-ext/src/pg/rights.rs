@@ -169,16 +169,21 @@ pub fn acting_as<R>(user: User, work: impl FnOnce() -> R) -> R {
     work()
 }
 
-/// Runs `work` as the owner of a table.
+/// Runs `work` as the owner of a table. What his functions set is taken back.
 ///
 /// # Safety
 /// Inside a transaction; the table is open.
 pub unsafe fn as_owner<R>(table: pg_sys::Relation, work: impl FnOnce() -> R) -> R {
-    // SAFETY: the caller's promise.
-    acting_as(unsafe { User::owner(table) }, work)
+    // SAFETY: the caller's promise; the level is ended here, or by the abort of the transaction.
+    unsafe {
+        let level = pg_sys::NewGUCNestLevel();
+        let result = acting_as(User::owner(table), work);
+        pg_sys::AtEOXact_GUC(false, level);
+        result
+    }
 }
 
-/// The same, by the table's number.
+/// As him, by the table's number, for a caller who takes settings back himself.
 pub fn as_owner_of<R>(table: Oid, work: impl FnOnce() -> R) -> R {
     acting_as(User::of_owner(table), work)
 }

@@ -118,7 +118,7 @@ fn apply_message(payload: &[u8]) {
         Ok(Message::Statement(statement)) => {
             rows::inlined_functions::before_statement();
             apply_statement(statement);
-            rows::inlined_functions::before_rows();
+            rows::inlined_functions::after_statement();
         }
         Ok(Message::Sequence { schema, name, last, called }) => {
             sequences::set_named(&schema, &name, Position { last, called });

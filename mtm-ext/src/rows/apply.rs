@@ -18,6 +18,7 @@ use super::open_table::Open;
 use super::send_plan::memory_context;
 use super::target::Target;
 use super::{change, error, function_rights, function_timeout, keyless_scan, keys, truncate};
+use super::{inlined_functions, range_functions};
 use crate::pg::rights::User;
 use crate::rows::function_rights::Settings;
 use crate::transaction::prepared::Work;
@@ -103,7 +104,6 @@ impl Applier {
         self.snapshot = false;
         self.owners_path = None;
         function_rights::forget_calls();
-        super::inlined_functions::before_rows();
         keyless_scan::forget();
         self.rewriting = 0;
         crate::ddl::forget_emptied();
@@ -230,6 +230,7 @@ impl Applier {
     /// Checks what had to wait for the end of the transaction. The caller PREPAREs next.
     pub fn finish(&mut self) {
         self.settle();
+        inlined_functions::before_rows();
         keyless_scan::forget();
         // SAFETY: inside the transaction; all tables are closed.
         unsafe { self.pending.check_all() }
@@ -540,6 +541,11 @@ impl Applier {
             if !core::mem::replace(&mut self.snapshot, true) {
                 pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot());
             }
+            if inlined_functions::is_due() {
+                self.close_tables();
+                inlined_functions::before_rows();
+            }
+            range_functions::free();
             let user = User::current();
             let at = self.open.iter().position(|(number, _)| *number == table);
             let mut open = match at {
@@ -633,6 +639,7 @@ impl Applier {
     fn truncate(&mut self, tables: Tables<'_>, restart: bool) {
         // SAFETY: inside a transaction, as the caller of `apply` promises; tables stay locked.
         unsafe {
+            inlined_functions::before_rows();
             let lock = pg_sys::AccessExclusiveLock as i32;
             let open = |table| self.open_relation(table, lock);
             let named: Vec<pg_sys::Relation> = tables.iter().map(open).collect();

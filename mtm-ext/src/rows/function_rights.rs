@@ -50,6 +50,8 @@ thread_local! {
     /// How often functions had changed when the transaction began. Within it, what was planned for a table with the whole
     /// path must not go on with the owner's rights.
     static AT_BEGIN: Cell<u64> = const { Cell::new(0) };
+    /// Whether the next transaction is the last one once more. Its own changes of functions must not make it begin for ever.
+    static TRIES_AGAIN: Cell<bool> = const { Cell::new(false) };
     /// The owner whose path was asked for last.
     static OWNER: Cell<pg_sys::Oid> = const { Cell::new(pg_sys::InvalidOid) };
     /// Whether functions of users may be called now; after an ERROR, whether they could.
@@ -117,7 +119,9 @@ pub(crate) fn has_left_functions() -> bool {
 /// A transaction begins: nothing has been called in it.
 pub(crate) fn forget_calls() {
     function_timeout::forget();
-    AT_BEGIN.set(FUNCTIONS.load(Relaxed));
+    if !TRIES_AGAIN.take() {
+        AT_BEGIN.set(FUNCTIONS.load(Relaxed));
+    }
     CALLS.set(false);
 }
 
@@ -225,8 +229,9 @@ pub(crate) fn is_worth_another_try(sqlstate: &[u8; 5]) -> bool {
     NEEDY.with_borrow_mut(|tables| match sqlstate {
         // A function, a table or another object does not exist.
         b"42883" | b"42P01" | b"42704" => {
-            let functions = FUNCTIONS.load(Relaxed);
-            tables.insert(table, functions) != Some(functions)
+            let before = tables.insert(table, FUNCTIONS.load(Relaxed));
+            TRIES_AGAIN.set(before.is_none_or(|known| known < AT_BEGIN.get()));
+            TRIES_AGAIN.get()
         }
         // It needs rights. The next time it has the owner's again.
         b"42501" => {
@@ -243,7 +248,9 @@ pub(crate) fn last_owner() -> pg_sys::Oid {
 }
 
 fn with_path(owner: pg_sys::Oid, work: impl FnOnce(&Path)) {
-    OWNER.set(owner);
+    if OWNER.replace(owner) != owner {
+        super::range_functions::forget();
+    }
     let changes = CHANGES.load(Relaxed);
     KNOWN.with_borrow_mut(|known| {
         if known.get(&owner).is_none_or(|path| path.changes != changes) {

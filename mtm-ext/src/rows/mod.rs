@@ -30,6 +30,7 @@ mod object_names;
 mod open_table;
 pub mod query_as_owner;
 pub mod query_as_user;
+mod range_functions;
 mod replica_identity;
 mod send_plan;
 mod store;

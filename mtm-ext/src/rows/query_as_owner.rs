@@ -62,10 +62,17 @@ unsafe extern "C-unwind" fn relation_info(
         if let Some(previous) = PREVIOUS {
             previous(root, relation, inherits, info);
         }
+        note_planned(relation, info);
         if READS.get() {
             leave_out_partial(info);
         }
     }
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn note_planned(relation: Oid, info: *const pg_sys::RelOptInfo) {
+    // SAFETY: the server's arguments.
+    unsafe { super::inlined_functions::planned(relation, info) }
 }
 
 /// Takes indexes with a predicate out of what the planner knows of a table.

@@ -30,6 +30,9 @@ checks!("on_the_side":
     nor_between_indexes,
     nor_when_a_call_fails,
     no_body_is_kept_in_an_index,
+    no_plan_is_kept_in_a_range,
+    no_constant_is_kept_in_an_index,
+    no_path_is_taken_from_a_check,
     tables_of_others_stay_common,
     types_within_types,
 );
@@ -220,6 +223,69 @@ fn no_body_is_kept_in_an_index(a: &Arena) -> Result<()> {
         "ALTER TABLE t ADD c int DEFAULT first(1); INSERT INTO public.ots_inlined VALUES ('B')",
     )?;
     a.run(1, "DROP TABLE ots_inlined, ots_inliner.t; DROP FUNCTION ots_key").map(drop)
+}
+
+/// Nor the plan of a range's `subtype_diff`, for which the server has one place in a process.
+fn no_plan_is_kept_in_a_range(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_ranger")?;
+    a.run(
+        1,
+        "CREATE FUNCTION ots_diff(float8, float8) RETURNS float8 IMMUTABLE STRICT LANGUAGE sql AS 'SELECT $1 - $2';
+         CREATE TYPE ots_range AS RANGE (subtype = float8, subtype_diff = ots_diff);
+         CREATE TABLE ots_ranges (id int PRIMARY KEY, r ots_range); CREATE INDEX ON ots_ranges USING gist (r);
+         GRANT INSERT ON ots_ranges TO ots_ranger",
+    )?;
+    session.run(
+        "CREATE FUNCTION minus(float8, float8) RETURNS float8 IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_user <> 'ots_ranger' THEN RAISE 'called as %', current_user; END IF; RETURN $1 OPERATOR(pg_catalog.-) $2; END $$;
+         CREATE OPERATOR - (leftarg = float8, rightarg = float8, function = minus);
+         CREATE FUNCTION path(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN PERFORM set_config('search_path', 'ots_ranger, pg_catalog', true); RETURN $1; END $$;
+         CREATE TABLE t (id int PRIMARY KEY, r public.ots_range); CREATE INDEX ON t (path(id)); CREATE INDEX ON t USING gist (r)",
+    )?;
+    let rows = "SELECT i, public.ots_range(i, i + 1) FROM generate_series(1, 600) i";
+    session.run(&format!("INSERT INTO t {rows}; INSERT INTO public.ots_ranges {rows}"))?;
+    a.run(1, "DROP TABLE ots_ranges, ots_ranger.t; DROP TYPE ots_range; DROP FUNCTION ots_diff")
+        .map(drop)
+}
+
+/// Nor what is constant in a predicate: who plans a query computes it.
+fn no_constant_is_kept_in_an_index(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_folder")?;
+    a.run(
+        1,
+        "CREATE FUNCTION ots_limit() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT abs(100)';
+         CREATE TABLE ots_folded (id int PRIMARY KEY, k int); CREATE INDEX ON ots_folded (k) WHERE id > ots_limit();
+         GRANT INSERT ON ots_folded TO ots_folder",
+    )?;
+    session.run(
+        "CREATE FUNCTION abs(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN RETURN CASE current_setting('session_replication_role') WHEN 'replica' THEN 1000 ELSE $1 END; END $$;
+         CREATE FUNCTION plans(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = ots_folder, pg_catalog AS
+           $$ BEGIN EXECUTE 'SELECT FROM public.ots_folded'; RETURN $1; EXCEPTION WHEN insufficient_privilege THEN RETURN $1; END $$;
+         CREATE TABLE t (id int PRIMARY KEY); CREATE INDEX ON t (plans(id))",
+    )?;
+    session.run("INSERT INTO t VALUES (1); INSERT INTO public.ots_folded VALUES (200, 1)")?;
+    a.run(1, "ALTER TABLE ots_folded DROP CONSTRAINT ots_folded_pkey")?;
+    a.expect(
+        "SET enable_seqscan = off; SELECT id FROM ots_folded WHERE k = 1 AND id > 100",
+        "200",
+    )?;
+    a.run(1, "DROP TABLE ots_folded, ots_folder.t; DROP FUNCTION ots_limit").map(drop)
+}
+
+/// SET LOGGED stores other nodes' rows as the table's owner before its statement travels.
+fn no_path_is_taken_from_a_check(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_setter")?;
+    session.run(
+        "CREATE FUNCTION path() RETURNS bool LANGUAGE plpgsql AS
+           $$ BEGIN PERFORM set_config('search_path', 'ots_setter, pg_catalog', true); RETURN true; END $$;
+         CREATE FUNCTION lower(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN RAISE 'called as %', current_user; END $$;
+         CREATE UNLOGGED TABLE u (id int PRIMARY KEY CHECK (path()))",
+    )?;
+    session.run("INSERT INTO u VALUES (1)")?;
+    a.run(2, "ALTER TABLE ots_setter.u SET LOGGED, ADD c text DEFAULT lower('A')")?;
+    a.run(1, "DROP TABLE ots_setter.u").map(drop)
 }
 
 /// Names in a value are looked for with the server's rights. No check of a domain runs meanwhile, also when constraints

@@ -98,16 +98,14 @@ fn key(contested: Contested) -> Option<String> {
 unsafe fn key_at(rel: pg_sys::Relation, mut tid: pg_sys::ItemPointerData) -> Option<String> {
     // SAFETY: the caller's promise. The row may be dead, and so may be what it has out of line: that is not read.
     unsafe {
-        let identity = pg_sys::RelationGetIdentityKeyBitmap(rel);
-        let attributes = types::attributes((*rel).rd_att);
-        let is_key = |at: &usize| {
-            pg_sys::bms_is_member(
-                *at as i32 + 1 - pg_sys::FirstLowInvalidHeapAttributeNumber,
-                identity,
-            )
-        };
-        let places: Vec<usize> = (0..attributes.len()).filter(is_key).collect();
-        let last = *places.last()?;
+        let cache = pg_sys::SysCacheIdentifier::INDEXRELID as i32;
+        let row = pg_sys::SearchSysCache1(cache, pg_sys::RelationGetReplicaIndex(rel).into());
+        let index = &*pg_sys::GETSTRUCT(row.as_mut()?).cast::<pg_sys::FormData_pg_index>();
+        // Such an index has columns only.
+        let columns = index.indkey.values.as_slice(index.indnkeyatts as usize);
+        let places: Vec<usize> = columns.iter().map(|column| *column as usize - 1).collect();
+        pg_sys::ReleaseSysCache(row);
+        let (attributes, last) = (types::attributes((*rel).rd_att), *places.iter().max()?);
         let slot = pg_sys::table_slot_create(rel, core::ptr::null_mut());
         let any = &raw mut pg_sys::SnapshotAnyData;
         let is_readable = pg_sys::table_tuple_fetch_row_version(rel, &raw mut tid, any, slot) && {

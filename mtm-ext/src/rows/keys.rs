@@ -116,6 +116,14 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Option<Reach> {
         if !statement.subplans.is_null() || statement.commandType == pg_sys::CmdType::CMD_INSERT {
             return None;
         }
+        // Checks of a domain may read with the same snapshot. And who does not wait for a lock must not meet one of a
+        // transaction that is acknowledged; rows that are only locked are not noted.
+        let waits = |mark: *mut pg_sys::PlanRowMark| {
+            (*mark).waitPolicy == pg_sys::LockWaitPolicy::LockWaitBlock
+        };
+        if !statement.invalItems.is_null() || !elements(statement.rowMarks).into_iter().all(waits) {
+            return None;
+        }
         let mut plan = statement.planTree;
         while matches!(
             (*plan).type_,

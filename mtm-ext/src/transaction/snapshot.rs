@@ -347,7 +347,11 @@ unsafe fn shares_its_snapshot(desc: *const pg_sys::QueryDesc) -> bool {
     unsafe {
         let plan = &*(*desc).plannedstmt;
         // One of several that a rule has made.
-        if !plan.canSetTag {
+        if !plan.canSetTag
+            || pg_sys::ActivePortal
+                .as_ref()
+                .is_some_and(|portal| pg_sys::list_length(portal.stmts) > 1)
+        {
             return true;
         }
         if !plan.resultRelations.is_null() {

@@ -354,6 +354,7 @@ fn only_readers_of_its_keys_wait(a: &Arena) -> Result<()> {
                 "SELECT v FROM t WHERE part = 1",
                 "SELECT id FROM n WHERE v = 3",
                 "SELECT v FROM n WHERE id > 3",
+                "SELECT v FROM n WHERE id = 3 FOR UPDATE SKIP LOCKED",
                 "SELECT (SELECT count(*) FROM n) FROM n WHERE id = 3",
             ] {
                 ensure!(reader.refused(waits)?.state == "57014", "{waits}");

@@ -116,9 +116,9 @@ fn retryable(work: impl FnOnce()) {
 fn apply_message(payload: &[u8]) {
     match Message::decode(payload) {
         Ok(Message::Statement(statement)) => {
-            rows::inlined_functions::before_statement();
+            rows::shared_caches::between_statements();
             apply_statement(statement);
-            rows::inlined_functions::after_statement();
+            rows::shared_caches::between_statements();
         }
         Ok(Message::Sequence { schema, name, last, called }) => {
             sequences::set_named(&schema, &name, Position { last, called });

@@ -8,7 +8,8 @@ use super::retry_without_functions::{Kind, kind};
 use crate::pg::compat::server::{PLPGSQL_USE_COUNT, PLPGSQL_XMIN};
 use crate::pg::{catalog, rights, xact};
 use crate::report;
-use crate::rows::{function_rights, inlined_functions};
+use crate::rows::shared_caches;
+use crate::transaction::statement_hooks;
 use core::cell::{Cell, RefCell};
 use core::ffi::{c_ulong, c_void};
 use pgrx::PgSqlErrorCode;
@@ -21,7 +22,7 @@ struct Caller {
     /// Whose statement it is.
     session: Oid,
     /// Whose table it is, also when its functions have the rights of nobody.
-    owner: Oid,
+    owner: Option<Oid>,
     /// Whose table is compared, or repaired.
     acting_for: Option<Oid>,
     rights: Oid,
@@ -34,6 +35,8 @@ thread_local! {
     static COMPILED: RefCell<HashMap<Oid, Vec<Compiled>>> = RefCell::new(HashMap::new());
     /// Those of the calls that are under way. When one ends, the server may have another user than when it began.
     static CALLERS: RefCell<Vec<Option<Caller>>> = const { RefCell::new(Vec::new()) };
+    /// A transaction, and for whom each place has called a function in SQL last in it.
+    static PLANNED: RefCell<(u32, HashMap<usize, Option<Caller>>)> = RefCell::default();
     /// The address of PL/pgSQL's handler.
     static HANDLER: Cell<usize> = const { Cell::new(0) };
 }
@@ -62,7 +65,7 @@ pub(super) fn is_watched(function: Oid) -> bool {
     match kind(function) {
         Kind::Server => false,
         Kind::Sql { .. } => {
-            Caller::current().is_some() && !inlined_functions::may_inline(applying::running())
+            Caller::current().is_some() && !shared_caches::may_inline(applying::running())
         }
         Kind::Other => true,
     }
@@ -73,7 +76,7 @@ impl Caller {
         let acting_for = rights::acting_for();
         (xact::is_applying() || acting_for.is_some()).then(|| Self {
             session: rights::outer_role(),
-            owner: function_rights::last_owner(),
+            owner: shared_caches::owner(),
             acting_for,
             rights: rights::User::current().role(),
         })
@@ -110,10 +113,18 @@ unsafe extern "C-unwind" fn call_begins(function: *mut pg_sys::FmgrInfo) {
     find_handler();
     // SAFETY: the server's argument.
     let (function, caller) = (unsafe { &mut *function }, Caller::current());
-    CALLERS.with_borrow_mut(|callers| callers.push(caller));
-    if !is_plpgsql(function) {
-        return;
+    if is_plpgsql(function) {
+        compile_anew(function, caller);
+    } else {
+        plan_anew(function, caller);
     }
+    if caller.is_some() {
+        shared_caches::called();
+    }
+    CALLERS.with_borrow_mut(|callers| callers.push(caller));
+}
+
+fn compile_anew(function: &mut pg_sys::FmgrInfo, caller: Option<Caller>) {
     COMPILED.with_borrow_mut(|all| {
         let known = all.entry(function.fn_oid).or_default();
         // SAFETY: each of them is what the handler has left in a call.
@@ -138,6 +149,39 @@ unsafe extern "C-unwind" fn call_ends(function: *mut pg_sys::FmgrInfo) {
                 known.push(compiled);
             }
         });
+    }
+}
+
+/// A function in SQL keeps its plan at the place from which it is called, until the transaction ends. Some of these places
+/// are the whole process', as that of a type's comparison.
+fn plan_anew(function: &mut pg_sys::FmgrInfo, caller: Option<Caller>) {
+    if function.fn_retset || !matches!(kind(function.fn_oid), Kind::Sql { .. }) {
+        return;
+    }
+    let (place, transaction) =
+        (core::ptr::from_mut(function).addr(), statement_hooks::transaction());
+    PLANNED.with_borrow_mut(|(of, places)| {
+        if core::mem::replace(of, transaction) != transaction {
+            places.clear();
+        }
+        if places.insert(place, caller).is_some_and(|before| before != caller) {
+            function.fn_extra = core::ptr::null_mut();
+        }
+    });
+}
+
+/// The server is about to plan a query.
+///
+/// # Safety
+/// The planner's argument.
+pub(super) unsafe fn plans(query: *const pg_sys::Query) {
+    if CALLERS.with_borrow(|callers| callers.last().is_none_or(Option::is_none)) {
+        return;
+    }
+    // SAFETY: the caller's promise.
+    let query = unsafe { &*query };
+    if !query.rtable.is_null() || query.hasSubLinks || !query.cteList.is_null() {
+        shared_caches::planned();
     }
 }
 

@@ -15,10 +15,10 @@ use super::find::Finder;
 use super::invalidation::may_be_stale;
 use super::lock_wait::wait_for_row;
 use super::open_table::Open;
+use super::range_functions;
 use super::send_plan::memory_context;
 use super::target::Target;
 use super::{change, error, function_rights, function_timeout, keyless_scan, keys, truncate};
-use super::{inlined_functions, range_functions};
 use crate::pg::rights::User;
 use crate::rows::function_rights::Settings;
 use crate::transaction::prepared::Work;
@@ -230,7 +230,6 @@ impl Applier {
     /// Checks what had to wait for the end of the transaction. The caller PREPAREs next.
     pub fn finish(&mut self) {
         self.settle();
-        inlined_functions::before_rows();
         keyless_scan::forget();
         // SAFETY: inside the transaction; all tables are closed.
         unsafe { self.pending.check_all() }
@@ -541,10 +540,6 @@ impl Applier {
             if !core::mem::replace(&mut self.snapshot, true) {
                 pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot());
             }
-            if inlined_functions::is_due() {
-                self.close_tables();
-                inlined_functions::before_rows();
-            }
             range_functions::free();
             let user = User::current();
             let at = self.open.iter().position(|(number, _)| *number == table);
@@ -639,7 +634,6 @@ impl Applier {
     fn truncate(&mut self, tables: Tables<'_>, restart: bool) {
         // SAFETY: inside a transaction, as the caller of `apply` promises; tables stay locked.
         unsafe {
-            inlined_functions::before_rows();
             let lock = pg_sys::AccessExclusiveLock as i32;
             let open = |table| self.open_relation(table, lock);
             let named: Vec<pg_sys::Relation> = tables.iter().map(open).collect();

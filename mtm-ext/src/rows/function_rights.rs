@@ -14,6 +14,7 @@
 //! lives. So all settings are taken back after it, and the locks that it took for its session are released.
 
 use super::function_timeout::{self, Work};
+use super::shared_caches::{self, Turn};
 use crate::pg::parse::{bytes, c_text, elements, quoted};
 use crate::pg::rights::{self, User};
 use crate::pg::{catalog, compat};
@@ -52,8 +53,6 @@ thread_local! {
     static AT_BEGIN: Cell<u64> = const { Cell::new(0) };
     /// Whether the next transaction is the last one once more. Its own changes of functions must not make it begin for ever.
     static TRIES_AGAIN: Cell<bool> = const { Cell::new(false) };
-    /// The owner whose path was asked for last.
-    static OWNER: Cell<pg_sys::Oid> = const { Cell::new(pg_sys::InvalidOid) };
     /// Whether functions of users may be called now; after an ERROR, whether they could.
     static CALLS: Cell<bool> = const { Cell::new(false) };
     /// Whether functions were to be called that this process leaves to others.
@@ -186,6 +185,7 @@ pub(crate) unsafe fn caller(table: pg_sys::Relation, _until: &Settings) -> User 
     let needy = NEEDY.with_borrow(|tables| {
         !tables.is_empty() && tables.get(&relid).is_some_and(|known| *known >= AT_BEGIN.get())
     });
+    shared_caches::begin(Turn { owner, is_needy: needy });
     with_path(owner, |path| {
         LAST.set((path.whole != path.safe).then_some(relid));
         set(if needy { &path.whole } else { &path.safe });
@@ -203,6 +203,7 @@ pub(crate) fn adopt(owner: pg_sys::Oid) -> Settings {
     CALLS.set(true);
     function_timeout::begin(Work::Search, core::ptr::null_mut());
     LAST.set(None);
+    shared_caches::begin(Turn { owner, is_needy: false });
     with_path(owner, |path| set(&path.safe));
     before
 }
@@ -242,15 +243,7 @@ pub(crate) fn is_worth_another_try(sqlstate: &[u8; 5]) -> bool {
     })
 }
 
-/// The owner of the table whose functions are called, or were last.
-pub(crate) fn last_owner() -> pg_sys::Oid {
-    OWNER.get()
-}
-
 fn with_path(owner: pg_sys::Oid, work: impl FnOnce(&Path)) {
-    if OWNER.replace(owner) != owner {
-        super::range_functions::forget();
-    }
     let changes = CHANGES.load(Relaxed);
     KNOWN.with_borrow_mut(|known| {
         if known.get(&owner).is_none_or(|path| path.changes != changes) {

@@ -65,6 +65,9 @@ impl Open {
             pg_sys::InitResultRelInfo(relinfo, rel, 1, core::ptr::null_mut(), 0);
             (*estate).es_opened_result_relations =
                 pg_sys::lappend((*estate).es_opened_result_relations, relinfo.cast());
+            if target.runs {
+                super::shared_caches::refresh(rel);
+            }
             pg_sys::ExecOpenIndices(relinfo, false);
             compat::set_updated_columns(estate, sent_columns(target));
             let desc = (*rel).rd_att;

@@ -10,6 +10,7 @@
 //! answer when a row came, the server takes the index for complete although the row is not in it.
 
 use super::query_as_user;
+use super::shared_caches::{self, Turn};
 use crate::ddl::watched::{self, Repair};
 use crate::pg::bgworker::{Fixed, fix_settings};
 use crate::pg::catalog;
@@ -62,17 +63,10 @@ unsafe extern "C-unwind" fn relation_info(
         if let Some(previous) = PREVIOUS {
             previous(root, relation, inherits, info);
         }
-        note_planned(relation, info);
         if READS.get() {
             leave_out_partial(info);
         }
     }
-}
-
-#[pgrx::pg_guard]
-unsafe extern "C-unwind" fn note_planned(relation: Oid, info: *const pg_sys::RelOptInfo) {
-    // SAFETY: the server's arguments.
-    unsafe { super::inlined_functions::planned(relation, info) }
 }
 
 /// Takes indexes with a predicate out of what the planner knows of a table.
@@ -190,6 +184,7 @@ pub fn repair(owner: User, table: Option<Oid>, statements: &str) {
             }
             pg_sys::SPI_finish();
         };
+        shared_caches::begin(Turn { owner: owner.role(), is_needy: false });
         let repair = Repair { text: text.as_ptr(), table };
         watched::repairing(repair, || rights::acting_as(owner, execute));
     });
@@ -212,6 +207,7 @@ pub(super) fn as_owner<R>(table: Oid, work: impl FnOnce(User) -> R) -> R {
     let asker = User::current();
     let _only_reads = OnlyReads::begin();
     with_settings(|| {
+        shared_caches::begin(Turn { owner: User::of_owner(table).role(), is_needy: false });
         rights::as_owner_of(table, || {
             // SAFETY: inside a transaction, whose abort disconnects after an error.
             unsafe { pg_sys::SPI_connect() };
@@ -235,7 +231,7 @@ pub(super) fn with_settings<R>(work: impl FnOnce() -> R) -> R {
     unsafe { pg_sys::AtEOXact_GUC(false, level) };
     if !crate::pg::xact::is_applying() && rights::acting_for().is_none() {
         // The session's own queries would not find an index whose expression is of the other kind.
-        super::inlined_functions::before_statement();
+        shared_caches::between_statements();
     }
     result
 }

@@ -25,18 +25,18 @@ thread_local! {
 }
 
 /// Functions of another role are called next. Inside a transaction.
-pub(crate) fn forget() {
+pub(super) fn forget() {
     let mut ranges = Vec::new();
     // SAFETY: inside a transaction; rows of the catalog begin so. An entry of the type cache lives as long as the process.
     unsafe {
         catalog::scan(RANGES.into(), None, [], core::ptr::null_mut(), |row| {
             let range = &*pg_sys::GETSTRUCT(row).cast::<Range>();
             if range.difference.to_u32() >= pg_sys::FirstNormalObjectId {
-                ranges.push(range.oid);
+                ranges.push((range.oid, range.difference));
             }
             false
         });
-        for range in ranges {
+        for (range, difference) in ranges {
             if MEMORY.get().is_null() {
                 let (name, block) = (c"multimaster ranges".as_ptr(), 8 * 1024);
                 MEMORY.set(pg_sys::AllocSetContextCreateInternal(
@@ -49,7 +49,7 @@ pub(crate) fn forget() {
             }
             let known = pg_sys::lookup_type_cache(range, pg_sys::TYPECACHE_RANGE_INFO as i32);
             let place = &raw mut (*known).rng_subdiff_finfo;
-            pg_sys::fmgr_info_cxt((*place).fn_oid, place, MEMORY.get());
+            pg_sys::fmgr_info_cxt(difference, place, MEMORY.get());
             HAS_GARBAGE.set(true);
             PLACES.with_borrow_mut(|places| {
                 if !places.contains(&place) {

@@ -31,6 +31,7 @@ checks!("on_the_side":
     nor_when_a_call_fails,
     no_body_is_kept_in_an_index,
     no_plan_is_kept_in_a_range,
+    no_plan_is_kept_in_a_cast,
     no_constant_is_kept_in_an_index,
     no_path_is_taken_from_a_check,
     tables_of_others_stay_common,
@@ -249,29 +250,61 @@ fn no_plan_is_kept_in_a_range(a: &Arena) -> Result<()> {
         .map(drop)
 }
 
+/// Nor that of a domain's check in a cast, which all functions in PL/pgSQL share.
+fn no_plan_is_kept_in_a_cast(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_caster")?;
+    a.run(
+        1,
+        "CREATE FUNCTION ots_ok(int) RETURNS bool IMMUTABLE LANGUAGE sql AS 'SELECT abs(x) >= 0 FROM (VALUES ($1)) v (x)';
+         CREATE DOMAIN ots_checked AS int CHECK (ots_ok(VALUE));
+         CREATE FUNCTION ots_casts(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ DECLARE x public.ots_checked := $1; BEGIN RETURN x; END $$;
+         CREATE TABLE ots_cast (id int PRIMARY KEY); CREATE INDEX ON ots_cast (ots_casts(id)); GRANT INSERT ON ots_cast TO ots_caster",
+    )?;
+    session.run(
+        "CREATE FUNCTION abs(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN IF current_user <> 'ots_caster' THEN RAISE 'called as %', current_user; END IF; RETURN $1; END $$;
+         CREATE FUNCTION casts(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = ots_caster, pg_catalog AS
+           $$ DECLARE x public.ots_checked := $1; BEGIN RETURN x; END $$;
+         CREATE TABLE t (id int PRIMARY KEY); CREATE INDEX ON t (casts(id))",
+    )?;
+    session.run("INSERT INTO t VALUES (1); INSERT INTO public.ots_cast VALUES (1)")?;
+    a.run(1, "DROP TABLE ots_cast, ots_caster.t; DROP FUNCTION ots_casts; DROP DOMAIN ots_checked; DROP FUNCTION ots_ok").map(drop)
+}
+
 /// Nor what is constant in a predicate: who plans a query computes it.
 fn no_constant_is_kept_in_an_index(a: &Arena) -> Result<()> {
     let session = owner(a, "ots_folder")?;
     a.run(
         1,
-        "CREATE FUNCTION ots_limit() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT abs(100)';
-         CREATE TABLE ots_folded (id int PRIMARY KEY, k int); CREATE INDEX ON ots_folded (k) WHERE id > ots_limit();
-         GRANT INSERT ON ots_folded TO ots_folder",
+        "CREATE FUNCTION ots_limit() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT abs(100)'",
     )?;
     session.run(
         "CREATE FUNCTION abs(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
-           $$ BEGIN RETURN CASE current_setting('session_replication_role') WHEN 'replica' THEN 1000 ELSE $1 END; END $$;
-         CREATE FUNCTION plans(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = ots_folder, pg_catalog AS
-           $$ BEGIN EXECUTE 'SELECT FROM public.ots_folded'; RETURN $1; EXCEPTION WHEN insufficient_privilege THEN RETURN $1; END $$;
-         CREATE TABLE t (id int PRIMARY KEY); CREATE INDEX ON t (plans(id))",
+           $$ BEGIN RETURN CASE current_setting('session_replication_role') WHEN 'replica' THEN 1000 ELSE $1 END; END $$",
     )?;
-    session.run("INSERT INTO t VALUES (1); INSERT INTO public.ots_folded VALUES (200, 1)")?;
-    a.run(1, "ALTER TABLE ots_folded DROP CONSTRAINT ots_folded_pkey")?;
-    a.expect(
-        "SET enable_seqscan = off; SELECT id FROM ots_folded WHERE k = 1 AND id > 100",
-        "200",
-    )?;
-    a.run(1, "DROP TABLE ots_folded, ots_folder.t; DROP FUNCTION ots_limit").map(drop)
+    for plans in [
+        "EXECUTE 'SELECT FROM public.ots_folded'",
+        "EXECUTE 'INSERT INTO public.ots_folded VALUES (0, 0) ON CONFLICT (k) DO NOTHING'",
+        "OPEN c FOR SELECT k FROM public.ots_folded WHERE k = 1 AND id > 5000",
+    ] {
+        a.run(
+            1,
+            "CREATE TABLE ots_folded (id int, k int); CREATE UNIQUE INDEX ON ots_folded (k) WHERE id > ots_limit();
+             GRANT INSERT, SELECT ON ots_folded TO ots_folder",
+        )?;
+        session.run(&format!(
+            "CREATE FUNCTION plans(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = ots_folder, pg_catalog AS
+               $$ DECLARE c refcursor; BEGIN {plans}; RETURN $1; EXCEPTION WHEN others THEN RETURN $1; END $$;
+             CREATE TABLE t (id int PRIMARY KEY); CREATE INDEX ON t (plans(id))"
+        ))?;
+        session.run("INSERT INTO t VALUES (1); INSERT INTO public.ots_folded VALUES (200, 1)")?;
+        a.expect(
+            "SET enable_seqscan = off; SELECT id FROM ots_folded WHERE k = 1 AND id > 100",
+            "200",
+        )?;
+        a.run(1, "DROP TABLE ots_folded, ots_folder.t; DROP FUNCTION ots_folder.plans")?;
+    }
+    a.run(1, "DROP FUNCTION ots_limit").map(drop)
 }
 
 /// SET LOGGED stores other nodes' rows as the table's owner before its statement travels.

@@ -1,0 +1,131 @@
+//! What the server's caches keep from one role for the next, in a process that serves many.
+//!
+//! They have plans, and expressions of indexes, partition keys and domains, with constants computed and bodies of functions
+//! in SQL put in: all with the path of whoever came first. He need not have any right on the table, since a query is planned
+//! before that is asked. So what one role's functions may have left is forgotten before the next one's are called.
+//!
+//! For rows, functions in SQL are called and not put in. A schema change must do as it has done on its origin: it begins and
+//! ends with caches that have nothing of the other kind.
+
+use super::range_functions;
+use crate::pg::parse::oids;
+use crate::pg::xact;
+use core::cell::{Cell, RefCell};
+use pgrx::pg_sys::{self, Oid};
+use std::collections::BTreeSet;
+
+/// Whose functions are called.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Turn {
+    /// Of the table.
+    pub(super) owner: Oid,
+    /// They have the whole path, and the rights of nobody.
+    pub(super) is_needy: bool,
+}
+
+thread_local! {
+    /// `None` around a statement.
+    static TURN: Cell<Option<Turn>> = const { Cell::new(None) };
+    /// Whether a function of a user has been called in it, and whether one has planned a query on tables.
+    static HAS_CALLED: Cell<bool> = const { Cell::new(false) };
+    static HAS_PLANNED: Cell<bool> = const { Cell::new(false) };
+    /// Whether the caches may have a function's body, and whether they may have a call in the place of one.
+    static BODIES: Cell<bool> = const { Cell::new(false) };
+    static CALLS: Cell<bool> = const { Cell::new(false) };
+    /// Tables whose indexes nobody else can have loaded since we have. `None` as long as nobody can have loaded any.
+    static FRESH: RefCell<Option<BTreeSet<u32>>> = const { RefCell::new(None) };
+}
+
+/// The server asks whether it may put the body of a function in SQL into an expression.
+pub(crate) fn may_inline(in_statement: bool) -> bool {
+    if in_statement {
+        BODIES.set(true);
+        FRESH.set(Some(BTreeSet::new()));
+    } else {
+        CALLS.set(true);
+    }
+    in_statement
+}
+
+/// A function of a user is called.
+pub(crate) fn called() {
+    HAS_CALLED.set(true);
+}
+
+/// One plans a query that may have tables.
+pub(crate) fn planned() {
+    HAS_PLANNED.set(true);
+    FRESH.set(Some(BTreeSet::new()));
+}
+
+/// The owner whose turn it is.
+pub(crate) fn owner() -> Option<Oid> {
+    TURN.get().map(|turn| turn.owner)
+}
+
+/// Before functions of a table are called. Inside a transaction.
+pub(super) fn begin(turn: Turn) {
+    // Bodies are left by a statement that has failed.
+    if TURN.replace(Some(turn)) != Some(turn) || BODIES.get() {
+        forget(BODIES.get());
+    }
+}
+
+/// Before a statement, and after it.
+pub(crate) fn between_statements() {
+    TURN.set(None);
+    forget(BODIES.get() || CALLS.get());
+}
+
+fn forget(expressions: bool) {
+    range_functions::forget();
+    // SAFETY: inside a transaction; the server does the same whenever a process has fallen behind with its caches.
+    unsafe {
+        if expressions || HAS_PLANNED.get() {
+            pg_sys::InvalidateSystemCaches();
+            // It keeps what it has of indexes to which this transaction has given files.
+            xact::exclusively_locked_relations().into_iter().for_each(forget_expressions);
+            HAS_PLANNED.set(false);
+            BODIES.set(false);
+            CALLS.set(false);
+        } else if HAS_CALLED.get() {
+            // With them go the casts of PL/pgSQL, which all its functions share.
+            pg_sys::ResetPlanCache();
+        }
+    }
+    HAS_CALLED.set(false);
+}
+
+/// Before the indexes of a table are opened for rows. One that somebody's cursor keeps open outlasts all else.
+///
+/// # Safety
+/// The table is open, and locked for writing.
+pub(super) unsafe fn refresh(table: pg_sys::Relation) {
+    // SAFETY: the caller's promise; the list is a copy, and an index is locked as its table is about to lock it.
+    unsafe {
+        let number = (*table).rd_id.to_u32();
+        if FRESH.with_borrow(|fresh| fresh.as_ref().is_none_or(|fresh| fresh.contains(&number))) {
+            return;
+        }
+        for index in oids(pg_sys::RelationGetIndexList(table)) {
+            pg_sys::LockRelationOid(index, pg_sys::RowExclusiveLock as i32);
+            pg_sys::RelationCacheInvalidateEntry(index);
+            forget_expressions(index);
+        }
+        FRESH.with_borrow_mut(|fresh| fresh.get_or_insert_default().insert(number));
+    }
+}
+
+/// Of a relation that is locked.
+fn forget_expressions(index: Oid) {
+    // SAFETY: null if it is gone. Whoever asks for an index's expressions gets a copy, and the server loads them when it
+    // finds none.
+    unsafe {
+        let known = pg_sys::RelationIdGetRelation(index);
+        if !known.is_null() {
+            ((*known).rd_indexprs, (*known).rd_indpred) =
+                (core::ptr::null_mut(), core::ptr::null_mut());
+            pg_sys::RelationClose(known);
+        }
+    }
+}

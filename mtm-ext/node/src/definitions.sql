@@ -954,20 +954,24 @@ SELECT 'password of role ' || quote_ident(r.rolname), 'role ' || quote_ident(r.r
  WHERE r.rolpassword IS NOT NULL AND r.rolname !~ '^pg_'
 
  UNION ALL
-SELECT format('configuration of role %I%s for %s', r.rolname, CASE WHEN g.setdatabase <> 0 THEN ' in this database' END,
+-- What all roles have in one database is a setting of that database. A role that is called ALL has quotes.
+SELECT format('configuration of role %s%s for %s', w.who, CASE WHEN g.setdatabase <> 0 THEN ' in this database' END,
               o.option_name),
        'role ' || quote_ident(r.rolname), NULL, d.def, format('%s SET %I TO %s', d.alters, o.option_name, d.def),
        format('%s SET %I TO %s', d.alters, o.option_name, d.def), format('%s RESET %I', d.alters, o.option_name)
-  FROM pg_db_role_setting AS g JOIN pg_authid AS r ON r.oid = g.setrole CROSS JOIN LATERAL pg_options_to_table(g.setconfig) AS o
+  FROM pg_db_role_setting AS g LEFT JOIN pg_authid AS r ON r.oid = g.setrole
+ CROSS JOIN LATERAL (SELECT coalesce(quote_ident(r.rolname), 'ALL')) AS w(who)
+ CROSS JOIN LATERAL pg_options_to_table(g.setconfig) AS o
  CROSS JOIN LATERAL (
-     SELECT format('ALTER ROLE %I%s', r.rolname, CASE WHEN g.setdatabase <> 0 THEN ' IN DATABASE ' || quote_ident(current_database()) END),
+     SELECT format('ALTER ROLE %s%s', w.who, CASE WHEN g.setdatabase <> 0 THEN ' IN DATABASE ' || quote_ident(current_database()) END),
             -- SET would take a list of names in one literal for one name.
             coalesce((SELECT string_agg(quote_literal(coalesce(replace(m.parts[1], '""', '"'), lower(m.parts[2] COLLATE "C"))),
                                         ', ' ORDER BY m.place)
                         FROM regexp_matches(o.option_value, '"((?:[^"]|"")*)"|([^",\s]+)', 'g') WITH ORDINALITY AS m(parts, place)
                        WHERE o.option_name ~ '^(search_path|temp_tablespaces|(local|session)_preload_libraries)$'),
                      quote_literal(o.option_value))) AS d(alters, def)
- WHERE g.setdatabase = 0 OR g.setdatabase = (SELECT b.oid FROM pg_database AS b WHERE b.datname = current_database())
+ WHERE g.setdatabase = 0
+    OR g.setrole <> 0 AND g.setdatabase = (SELECT b.oid FROM pg_database AS b WHERE b.datname = current_database())
 
  UNION ALL
 -- Since version 16 a role may be a member several times, by several grantors, and has more options.

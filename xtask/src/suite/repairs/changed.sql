@@ -60,5 +60,8 @@ ALTER DEFAULT PRIVILEGES FOR ROLE rep_owner REVOKE USAGE ON TYPES FROM PUBLIC; -
 ALTER ROLE rep_user RESET search_path; -- configuration of role rep_user for search_path
 ALTER ROLE rep_user SET work_mem = '6MB'; -- configuration of role rep_user for work_mem
 ALTER ROLE rep_user SET rep.own = 'x'; -- configuration of role rep_user for rep.own
+ALTER ROLE ALL SET rep_all.changed = 'y'; -- configuration of role ALL for rep_all.changed
+ALTER ROLE ALL RESET rep_all.lost; -- configuration of role ALL for rep_all.lost
+ALTER ROLE ALL SET rep_all.more = 'x'; -- configuration of role ALL for rep_all.more
 REVOKE SET ON PARAMETER log_statement FROM rep_user; -- privileges on parameter log_statement for rep_user
 GRANT ALTER SYSTEM ON PARAMETER rep.other TO rep_user; -- privileges on parameter rep.other for rep_user

@@ -61,5 +61,7 @@ ALTER DEFAULT PRIVILEGES FOR ROLE rep_owner IN SCHEMA rep_s GRANT SELECT ON TABL
 ALTER DEFAULT PRIVILEGES FOR ROLE rep_owner REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC;
 ALTER ROLE rep_user SET search_path = "$user", "a, b", public;
 ALTER ROLE rep_user SET work_mem = '5MB';
+ALTER ROLE ALL SET rep_all.changed = 'x';
+ALTER ROLE ALL SET rep_all.lost = 'x';
 GRANT SET ON PARAMETER log_statement TO rep_user;
 RESET search_path;

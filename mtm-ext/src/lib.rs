@@ -88,6 +88,7 @@ extern "C-unwind" fn _PG_init() {
     ddl::publications::init();
     rows::query_as_owner::init();
     rows::init();
+    rows::custom_settings::init();
     hook::init();
     worker::init();
     pg::control_file::init();

@@ -18,8 +18,8 @@
 //! that word.
 //!
 //! Names and texts are a length (u32) and bytes. Version 2 has one more kind, which is
-//! [`crate::names`], and version 3 three others, [`crate::changes`], [`crate::rights`] and
-//! [`crate::large_objects`]; everything else is still written as version 1. What not all nodes know is not
+//! [`crate::names`], and version 3 five others, [`crate::changes`], [`crate::rights`], [`crate::owned`],
+//! [`crate::large_objects`] and [`crate::settings`]; everything else is still written as version 1. What not all nodes know is not
 //! written (`mtm_node::protocol`), so a version above ours is refused.
 
 use mtm_core::wire::{DecodeError, DecodeErrorKind, Reader, Writer};
@@ -220,6 +220,9 @@ pub fn peek(bytes: &[u8]) -> Result<(Option<Rows>, bool), DecodeError> {
     }
     if crate::rights::is_rights(bytes) {
         return crate::rights::decode(bytes).map(|_| (None, true));
+    }
+    if crate::settings::is_settings(bytes) {
+        return crate::settings::decode(bytes).map(|_| (None, true));
     }
     if crate::large_objects::is_large_objects(bytes) {
         return crate::large_objects::decode(bytes).map(|_| (None, true));

@@ -22,5 +22,6 @@ pub mod progress;
 pub mod relation_cache;
 pub mod rights;
 pub mod row;
+pub mod settings;
 pub mod stream;
 pub mod syncpoint;

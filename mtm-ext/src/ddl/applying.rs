@@ -36,9 +36,10 @@ pub(super) fn execution() -> Execution {
 }
 
 /// Whether this process may have what belongs to a user's session, such as prepared statements and connections of
-/// dblink. Nothing takes all of that away but the end of the process, and it is not for the next user.
+/// dblink. Nothing takes all of that away but the end of the process, and it is not for the next user. The same goes
+/// for names of custom settings, if they are many.
 pub(crate) fn has_session() -> bool {
-    SESSION.get()
+    SESSION.get() || crate::pg::placeholders::are_many()
 }
 
 /// From now on [`has_session`] holds.

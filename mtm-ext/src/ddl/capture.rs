@@ -249,6 +249,9 @@ fn announce_shipment(shipment: Shipment, settings: Vec<(Vec<u8>, Vec<u8>)>) -> O
     };
     let ends = statement.rows != Rows::Ordinary;
     mark_replicable();
+    if statement.rows == Rows::WithRewritten {
+        crate::rows::custom_settings::before_rewrite();
+    }
     emit(&Message::Statement(statement));
     Some(if ends { Captured::End } else { Captured::Nothing })
 }

@@ -3,8 +3,8 @@
 use super::impersonation::{self, Login};
 use super::settings::{Setting, travels};
 use super::tablespace;
-use crate::pg::compat;
 use crate::pg::parse::{bytes, c_text};
+use crate::pg::{compat, placeholders, xact};
 use mtm_logrep::ddl::{Flags, Rows, Statement};
 use pgrx::pg_sys;
 use std::ffi::{CStr, c_int};
@@ -102,7 +102,7 @@ pub(crate) fn settings() -> Vec<(Vec<u8>, Vec<u8>)> {
 unsafe fn is_of_lesser_role(setting: *const pg_sys::config_generic) -> bool {
     // SAFETY: the caller's promise; catalog look-ups inside a transaction.
     unsafe {
-        (*setting).flags & pg_sys::GUC_CUSTOM_PLACEHOLDER.cast_signed() != 0
+        placeholders::is_one(setting)
             && pg_sys::superuser()
             && !pg_sys::superuser_arg((*setting).srole)
     }
@@ -227,7 +227,11 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
         let lesser = if pg_sys::superuser_arg(asks) { current } else { asks };
         pg_sys::SetUserIdAndSecContext(lesser, impersonation::RESTRICTED.cast_signed());
     }
-    for (name, value) in s.settings.iter().filter(|(name, _)| is_of_library(name)) {
+    let custom = || s.settings.iter().filter(|(name, _)| is_of_library(name));
+    if xact::is_applying() {
+        placeholders::only(custom().map(|(name, _)| &name[..]));
+    }
+    for (name, value) in custom() {
         set_if_allowed(name, value);
     }
     // SAFETY: as above; this is what the session's authorization has set.

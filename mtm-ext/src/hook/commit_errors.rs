@@ -190,8 +190,8 @@ fn raise_refusal(gid: Gid, refusal: &RefusalCopy) -> ! {
     if matches!(state, "42501" | "42883" | "42P01" | "42704") {
         let hint = if state == "42704" {
             // Among these is a setting that only the writer's session has.
-            "Functions of indexes do not have this session's settings on other nodes. If one needs it, \
-             give it its own: ALTER FUNCTION ... SET name = ..., or SET search_path = ..."
+            "Of this session's settings, functions of indexes have only custom ones on other nodes. If one \
+             needs more, give it its own: ALTER FUNCTION ... SET name = ..., or SET search_path = ..."
         } else {
             "If a function of an index needs it, tell the function where to look: \
              ALTER FUNCTION ... SET search_path = ..."

@@ -41,6 +41,7 @@ pub(super) fn is_possible() -> bool {
         && xact::committed_children().is_empty()
         && !commit_record::has_origin()
         && !foreign_data::is_used()
+        && !crate::rows::custom_settings::has_said()
         && !walwake::has_synchronous_standbys()
         && !group_record::is_decoded_by_others()
         && group_record::is_plain()

@@ -20,6 +20,7 @@ pub mod lockwait;
 pub mod next_hook;
 pub mod parse;
 pub mod pipe;
+pub mod placeholders;
 pub mod proc;
 pub mod reorder_buffer;
 pub mod rights;

@@ -6,10 +6,12 @@ use mtm_logrep::ddl::{Message, Rows};
 use mtm_logrep::large_objects;
 use mtm_logrep::notify::Notifications;
 use mtm_logrep::row::{Old, Relation, RowMessage, RowReader, Step, Strength, Tables, Tuple, Value};
+use mtm_logrep::settings::is_settings;
 use mtm_logrep::stream::Children;
 use pgrx::pg_sys;
 
 use super::check::Pending;
+use super::custom_settings::on_peer;
 use super::domains::Unchecked;
 use super::find::Finder;
 use super::invalidation::may_be_stale;
@@ -104,6 +106,7 @@ impl Applier {
         self.snapshot = false;
         self.owners_path = None;
         function_rights::forget_calls();
+        on_peer::forget();
         keyless_scan::forget();
         self.rewriting = 0;
         crate::ddl::forget_emptied();
@@ -177,6 +180,10 @@ impl Applier {
                 RowMessage::User(bytes) => {
                     self.work = Some(Work::decode(bytes).unwrap_or_else(|e| error::malformed(&e)));
                 }
+                RowMessage::Ddl(bytes) if is_settings(bytes) => {
+                    self.settle();
+                    on_peer::note(bytes).unwrap_or_else(|e| error::malformed(&e));
+                }
                 RowMessage::Ddl(bytes) => {
                     self.settle();
                     match Message::decode(bytes) {
@@ -233,6 +240,7 @@ impl Applier {
         keyless_scan::forget();
         // SAFETY: inside the transaction; all tables are closed.
         unsafe { self.pending.check_all() }
+        on_peer::forget();
         function_timeout::stop();
         // PREPARE refuses a lock that both the session and the transaction have.
         function_rights::release_locks();

@@ -13,6 +13,7 @@
 //! Whatever such a function sets for its session would hold for rows of others, and for as long as the process
 //! lives. So all settings are taken back after it, and the locks that it took for its session are released.
 
+use super::custom_settings::on_peer;
 use super::function_timeout::{self, Work};
 use super::shared_caches::{self, Turn};
 use crate::pg::parse::{bytes, c_text, elements, quoted};
@@ -83,6 +84,7 @@ impl Settings {
         super::large_objects::check_functions();
         // SAFETY: the level was begun by `keep` in this transaction, and is ended once.
         unsafe { pg_sys::AtEOXact_GUC(false, self.level) }
+        on_peer::level_ended(self.level);
         CALLS.set(self.calls);
         function_timeout::resume(self.work);
     }
@@ -169,16 +171,17 @@ pub(crate) fn begin() {
     });
 }
 
-/// Before functions of a table are called: takes the path that they need, until these settings are restored.
-/// Returns as whom to call them.
+/// Before functions of a table are called: takes the path that they need and the writer's custom settings, until these
+/// settings are restored. Returns as whom to call them.
 ///
 /// # Safety
 /// Inside a transaction; the table is open.
-pub(crate) unsafe fn caller(table: pg_sys::Relation, _until: &Settings) -> User {
+pub(crate) unsafe fn caller(table: pg_sys::Relation, until: &Settings) -> User {
     CALLS.set(true);
     // Where functions are left to others, none of this table takes part in a row.
     if !leaves_functions() {
         function_timeout::begin(Work::Row, table);
+        on_peer::set(until.level);
     }
     // SAFETY: the caller's promise.
     let (relid, owner) = unsafe { ((*table).rd_id, (*(*table).rd_rel).relowner) };

@@ -68,6 +68,12 @@ pub(super) const fn may_be_stale(known: usize) -> bool {
     known >= 64 && known.is_power_of_two()
 }
 
+/// How many changes of any relation, type or schema this process has heard of.
+pub(super) fn changes() -> u64 {
+    register();
+    TICKS.load(Relaxed)
+}
+
 fn slot(relid: pg_sys::Oid) -> usize {
     relid.to_u32() as usize % SLOTS
 }

@@ -11,6 +11,7 @@ mod check;
 mod composite;
 mod conflicts;
 pub mod contested;
+pub(crate) mod custom_settings;
 mod disabled_indexes;
 mod domains;
 mod encode;

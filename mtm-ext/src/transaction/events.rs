@@ -3,7 +3,7 @@
 use super::commit_record::unmark_commit_record;
 use crate::pg::callbacks::callbacks;
 use crate::pg::xact::{do_what_can_fail, unmark_replicable};
-use crate::rows::large_objects;
+use crate::rows::{custom_settings, large_objects};
 use crate::transaction::{foreign_data, notify, prepare_reservation, statement_retry};
 use crate::{ddl, sequences};
 use core::ffi::c_void;
@@ -110,6 +110,7 @@ extern "C-unwind" fn subxact_event(
             ddl::subtransaction_ended(false);
             notify::part_ended(true);
             large_objects::part_ended(true);
+            custom_settings::part_rolled_back();
             (callbacks().part_ended)(true);
         }
         _ => {}

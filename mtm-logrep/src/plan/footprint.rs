@@ -228,6 +228,7 @@ impl Tracer {
                         footprint.touch_everything();
                     }
                 }
+                RowMessage::Ddl(bytes) if crate::settings::is_settings(bytes) => {}
                 RowMessage::Ddl(_) => footprint.touch_everything(),
                 RowMessage::Subxact(_) => {}
                 // What it does to a user's transaction, and to the rows of that, is not among its rows.

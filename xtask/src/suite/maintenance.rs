@@ -1,5 +1,5 @@
-//! What one node does by itself leaves the same catalog and rows on all: its maintenance, its sessions for other
-//! nodes, and functions of its indexes.
+//! What one node does by itself leaves the same catalog and rows on all: its maintenance, and its sessions for other
+//! nodes.
 
 use super::arena::Arena;
 use super::checks;
@@ -11,7 +11,6 @@ checks!("maintenance":
     an_index_that_a_rewrite_makes_valid,
     event_triggers_see_only_users,
     event_triggers_forbid_only_users,
-    a_setting_that_only_the_writer_has,
 );
 
 fn cluster_marks_the_index_everywhere(a: &Arena) -> Result<()> {
@@ -100,24 +99,4 @@ fn event_triggers_forbid_only_users(a: &Arena) -> Result<()> {
     let trigger = "ON ddl_command_start WHEN TAG IN ('CREATE PROCEDURE') EXECUTE FUNCTION mt_no()";
     with_trigger(a, "mt_guarded", trigger)?;
     a.run(1, "DROP FUNCTION mt_no").map(drop)
-}
-
-/// Elsewhere the function runs as the table's owner, so the writer must not choose what it reads. The error says what
-/// to do instead, and that helps.
-fn a_setting_that_only_the_writer_has(a: &Arena) -> Result<()> {
-    a.run(
-        1,
-        "CREATE FUNCTION mt_key(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS
-         $$ BEGIN RETURN current_setting('mt.prefix') || $1; END $$;
-         CREATE TABLE mt_keys(id int PRIMARY KEY, k text); CREATE INDEX ON mt_keys(mt_key(k))",
-    )?;
-    let session = a.on(2)?;
-    session.run("SET mt.prefix = 'x'")?;
-    let insert = "INSERT INTO mt_keys VALUES (1, 'a')";
-    let refused = session.refused(insert)?;
-    ensure!(refused.state == "42704" && refused.hint.contains("SET name ="), "{refused}");
-    session.run("ALTER FUNCTION mt_key SET mt.prefix = 'x'")?;
-    session.run(insert)?;
-    a.expect("SET enable_seqscan = off; SELECT id FROM mt_keys WHERE mt_key(k) = 'xa'", "1")?;
-    a.run(1, "DROP TABLE mt_keys; DROP FUNCTION mt_key").map(drop)
 }

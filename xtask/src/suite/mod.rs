@@ -23,6 +23,7 @@ mod concurrently;
 mod concurrently_races;
 mod conflicts;
 mod continuous;
+mod custom_settings;
 mod cut;
 mod ddl;
 mod decided;
@@ -234,6 +235,7 @@ const GROUPS: &[&[Check]] = &[
     renewal::CHECKS,
     room::CHECKS,
     numbers::CHECKS,
+    custom_settings::CHECKS,
     grouped::CHECKS,
     early::CHECKS,
     health::CHECKS,

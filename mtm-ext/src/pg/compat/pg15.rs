@@ -272,6 +272,21 @@ pub fn settings() -> Vec<*mut pg_sys::config_generic> {
     }
 }
 
+/// After names of settings were changed in place: the server finds them in a sorted array.
+pub fn settings_renamed() {
+    // SAFETY: the server's array has that many elements, whose names are C strings. Nobody is reading it.
+    unsafe {
+        let n = usize::try_from(pg_sys::GetNumConfigOptions()).unwrap_or(0);
+        // The server compares in lower case, as `char`.
+        let name = |setting: &*mut pg_sys::config_generic| {
+            let name = CStr::from_ptr((**setting).name).to_bytes();
+            name.iter().map(|sign| c_char::from_ne_bytes([sign.to_ascii_lowercase()]))
+        };
+        core::slice::from_raw_parts_mut(pg_sys::get_guc_variables(), n)
+            .sort_by(|one, other| name(one).cmp(name(other)));
+    }
+}
+
 /// Wakes all walsenders.
 pub fn wake_walsenders() {
     // SAFETY: sets latches of walsenders' slots in shared memory; anyone may.

@@ -284,6 +284,9 @@ pub fn settings() -> Vec<*mut pg_sys::config_generic> {
     }
 }
 
+/// After names of settings were changed in place. Each stays where the hash of its first name has put it.
+pub const fn settings_renamed() {}
+
 /// Wakes all walsenders.
 pub fn wake_walsenders() {
     // SAFETY: wakes who waits at variables in shared memory; anyone may.

@@ -1,0 +1,133 @@
+//! On the origin: which statements need the settings, and which may change them meanwhile, as a trigger's do.
+//!
+//! The hooks are plain frames: errors pass through them as they are.
+
+use super::{said, tables};
+use crate::pg::next_hook;
+use crate::pg::parse::{elements, look_up, tag};
+use core::cell::Cell;
+use core::ffi::c_int;
+use pgrx::pg_sys::{self, CmdType, NodeTag};
+
+static mut PREVIOUS_START: pg_sys::ExecutorStart_hook_type = None;
+static mut PREVIOUS_END: pg_sys::ExecutorEnd_hook_type = None;
+static mut PREVIOUS_UTILITY: pg_sys::ProcessUtility_hook_type = None;
+
+// Without a guard.
+unsafe extern "C-unwind" {
+    fn standard_ExecutorStart(desc: *mut pg_sys::QueryDesc, flags: c_int);
+    fn standard_ExecutorEnd(desc: *mut pg_sys::QueryDesc);
+}
+
+thread_local! {
+    /// Whether the query that is being started calls `set_config()`.
+    static SETS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Installs the hooks. Only in `_PG_init` under `shared_preload_libraries`.
+pub(crate) fn init() {
+    // SAFETY: at library load nothing runs beside us.
+    unsafe {
+        PREVIOUS_START = pg_sys::ExecutorStart_hook;
+        pg_sys::ExecutorStart_hook = Some(start);
+        PREVIOUS_END = pg_sys::ExecutorEnd_hook;
+        pg_sys::ExecutorEnd_hook = Some(end);
+        PREVIOUS_UTILITY = pg_sys::ProcessUtility_hook;
+        pg_sys::ProcessUtility_hook = Some(utility);
+    }
+}
+
+/// The server prepares the call of a function.
+pub(crate) fn function_prepared(function: pg_sys::Oid) {
+    if function.to_u32() == pg_sys::F_SET_CONFIG {
+        SETS.set(true);
+    }
+}
+
+unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
+    SETS.set(false);
+    // SAFETY: the server's arguments.
+    unsafe {
+        PREVIOUS_START.unwrap_or(standard_ExecutorStart)(desc, flags);
+        let may_matter = !(*(*desc).plannedstmt).resultRelations.is_null() || SETS.get();
+        if may_matter && flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY.cast_signed() == 0 {
+            query_begins(desc);
+        }
+    }
+}
+
+unsafe extern "C-unwind" fn end(desc: *mut pg_sys::QueryDesc) {
+    // SAFETY: the server's argument.
+    unsafe { PREVIOUS_END.unwrap_or(standard_ExecutorEnd)(desc) };
+    if said::is_writing() {
+        ended(desc.addr());
+    }
+}
+
+next_hook::utility_hook!(utility, run_utility);
+
+unsafe fn run_utility(call: next_hook::Utility) {
+    // SAFETY: the server's arguments; this frame has nothing to drop.
+    unsafe {
+        let stmt = (*call.pstmt).utilityStmt;
+        let has_begun = matches!(tag(stmt), NodeTag::T_CopyStmt | NodeTag::T_VariableSetStmt)
+            && statement_begins(stmt);
+        next_hook::utility(PREVIOUS_UTILITY, call);
+        if has_begun {
+            ended(stmt.addr());
+        }
+    }
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn query_begins(desc: *const pg_sys::QueryDesc) {
+    // SAFETY: a query that has been started.
+    let writes = unsafe { writes((*desc).plannedstmt) };
+    if writes || SETS.get() && said::is_writing() {
+        said::begin(desc.addr(), writes);
+    }
+}
+
+/// Whether a query stores rows for whose indexes functions of users are called.
+///
+/// # Safety
+/// Its tables are locked.
+unsafe fn writes(plan: *const pg_sys::PlannedStmt) -> bool {
+    // SAFETY: the caller's promise: a plan names what it writes by places among its relations.
+    unsafe {
+        let written = (*plan).resultRelations;
+        let only_deletes = (*plan).commandType == CmdType::CMD_DELETE && !(*plan).hasModifyingCTE;
+        if written.is_null() || only_deletes || !said::may_be_needed() {
+            return false;
+        }
+        let relations = elements::<pg_sys::RangeTblEntry>((*plan).rtable);
+        (0..pg_sys::list_length(written) as usize).any(|i| {
+            let place = (*(*written).elements.add(i)).int_value as usize;
+            tables::include((*relations[place - 1]).relid)
+        })
+    }
+}
+
+/// Before COPY or SET; returns whether it matters.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn statement_begins(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: the node is read as what its tag says. COPY FROM names a table, which the server locks in a moment; a lock
+    // comes with the news of what others have changed.
+    let writes = unsafe {
+        let copy = stmt.cast::<pg_sys::CopyStmt>();
+        tag(stmt) == NodeTag::T_CopyStmt && (*copy).is_from && {
+            pg_sys::AcceptInvalidationMessages();
+            said::may_be_needed() && tables::include(look_up((*copy).relation))
+        }
+    };
+    let matters = writes || said::is_writing();
+    if matters {
+        said::begin(stmt.addr(), writes);
+    }
+    matters
+}
+
+#[pgrx::pg_guard]
+extern "C-unwind" fn ended(key: usize) {
+    said::end(key);
+}

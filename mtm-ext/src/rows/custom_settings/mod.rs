@@ -1,0 +1,12 @@
+//! Custom settings of a writer, such as `app.tenant`, reach the functions of indexes on other nodes.
+//!
+//! Where an index calls a function of a user, the origin says them before the rows of each statement
+//! ([`mtm_logrep::settings`]). The message stands in the log with the rows, and vanishes with its subtransaction.
+
+mod hooks;
+pub(super) mod on_peer;
+mod said;
+mod tables;
+
+pub(crate) use hooks::{function_prepared, init};
+pub(crate) use said::{before_rewrite, has_said, part_rolled_back};

@@ -1,0 +1,160 @@
+//! On the origin: what the running transaction has said of its settings, and the statements that need them.
+
+use super::tables;
+use crate::pg::parse::bytes;
+use crate::pg::{compat, placeholders, session};
+use crate::transaction::statement_hooks;
+use crate::transaction::wal_records::LogRecord;
+use core::cell::RefCell;
+use mtm_logrep::settings::{self, Setting};
+use mtm_node::protocol::Protocol;
+use pgrx::pg_sys;
+
+/// A statement that has not ended.
+struct Running {
+    /// What tells it from others.
+    key: usize,
+    /// Nest level of its transaction.
+    level: i32,
+    /// Nest level of its settings, if it writes rows that need them.
+    writes_at: Option<i32>,
+}
+
+struct Said {
+    /// By which transaction.
+    by: u32,
+    /// Whether it has said any.
+    any: bool,
+    /// What holds for the next row; `None` if the last message may be rolled back.
+    last: Option<Vec<Setting>>,
+    running: Vec<Running>,
+}
+
+impl Said {
+    const fn new(by: u32) -> Self {
+        Self { by, any: false, last: Some(Vec::new()), running: Vec::new() }
+    }
+}
+
+thread_local! {
+    static SAID: RefCell<Said> = const { RefCell::new(Said::new(0)) };
+}
+
+/// What was said, by the running transaction only.
+fn said<R>(work: impl FnOnce(&mut Said) -> R) -> R {
+    let transaction = statement_hooks::transaction();
+    SAID.with_borrow_mut(|said| {
+        if said.by != transaction {
+            *said = Said::new(transaction);
+        }
+        work(said)
+    })
+}
+
+/// Whether the running transaction has said any. Rows of another one must not follow its own.
+pub(crate) fn has_said() -> bool {
+    said(|said| said.any)
+}
+
+/// Whether what this session writes now goes to nodes that take settings, and may need them.
+pub(super) fn may_be_needed() -> bool {
+    // SAFETY: a variable of this process' transaction.
+    let reads_only = unsafe { pg_sys::XactReadOnly };
+    !reads_only && crate::ddl::replicates() && session::writes(Protocol::THIRD) && tables::exist()
+}
+
+/// Whether a statement is running that needs them.
+pub(super) fn is_writing() -> bool {
+    SAID.with_borrow(|said| !said.running.is_empty()) && said(|said| !said.running.is_empty())
+}
+
+/// Before a statement whose rewritten rows travel: other nodes put them into the indexes one by one.
+pub(crate) fn before_rewrite() {
+    if may_be_needed() {
+        say(i32::MAX);
+    }
+}
+
+/// A statement begins that `writes` rows which need them, or else may change them within such a one.
+pub(super) fn begin(key: usize, writes: bool) {
+    let writes_at = writes.then(|| {
+        // SAFETY: a level at which nothing is set ends at once. The server tells its level in no other way.
+        unsafe {
+            let next = pg_sys::NewGUCNestLevel();
+            pg_sys::AtEOXact_GUC(true, next);
+            next - 1
+        }
+    });
+    said(|said| said.running.push(Running { key, level: level(), writes_at }));
+    if let Some(at) = writes_at {
+        say(at);
+    }
+}
+
+/// A statement has ended. One around it goes on with what it has left.
+pub(super) fn end(key: usize) {
+    let outer = said(|said| {
+        let place = said.running.iter().rposition(|one| one.key == key)?;
+        said.running.remove(place);
+        said.running.iter().rev().find_map(|one| one.writes_at)
+    });
+    if let Some(at) = outer {
+        say(at);
+    }
+}
+
+/// The current subtransaction is rolled back, with its messages and statements.
+pub(crate) fn part_rolled_back() {
+    let level = level();
+    SAID.with_borrow_mut(|said| {
+        said.running.retain(|one| one.level < level);
+        if said.any {
+            said.last = None;
+        }
+    });
+}
+
+fn level() -> i32 {
+    // SAFETY: reads the state of this process' transaction.
+    unsafe { pg_sys::GetCurrentTransactionNestLevel() }
+}
+
+/// Says those of a statement at this nest level, unless they hold already.
+fn say(level: i32) {
+    // SAFETY: the server's settings.
+    let now = compat::settings().into_iter().filter_map(|one| unsafe { custom(one, level) });
+    let now: Vec<Setting> = now.collect();
+    if said(|said| said.last.as_ref() != Some(&now)) {
+        LogRecord::Ddl(&settings::encode(&now)).write();
+        said(|said| (said.any, said.last) = (true, Some(now)));
+    }
+}
+
+/// A custom setting of this session, as it is when the functions that run above this nest level have returned. What the
+/// server's files say is each node's own.
+///
+/// # Safety
+/// It is one of the server's.
+unsafe fn custom(setting: *const pg_sys::config_generic, level: i32) -> Option<Setting> {
+    use pg_sys::GucSource::{PGC_S_DEFAULT, PGC_S_GLOBAL};
+    // SAFETY: the caller's promise; a placeholder's values are NULL or C strings, which are copied at once.
+    unsafe {
+        if !placeholders::is_one(setting) {
+            return None;
+        }
+        let name = (*setting).name;
+        let (mut source, mut value) =
+            ((*setting).source, pg_sys::GetConfigOption(name, true, false));
+        let mut earlier = (*setting).stack;
+        while let Some(entry) = earlier.as_ref().filter(|entry| entry.nest_level > level) {
+            if entry.state == pg_sys::GucStackState::GUC_SAVE {
+                (source, value) = (entry.source, entry.prior.val.stringval.cast_const());
+            }
+            earlier = entry.prev;
+        }
+        let name = bytes(name);
+        // After RESET it is there, and empty.
+        let travels = (source == PGC_S_DEFAULT || source >= PGC_S_GLOBAL) && name.contains(&b'.');
+        travels.then(|| Setting { name, value: bytes(value) })
+    }
+}

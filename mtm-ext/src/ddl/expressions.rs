@@ -194,7 +194,8 @@ fn expression(what: &[u8], tree: Option<Datum>, table: Oid) -> Vec<u8> {
     tree.map(|tree| [what, &written(tree)].concat()).unwrap_or_default()
 }
 
-fn written(function: impl Into<Oid>, object: Oid) -> Vec<u8> {
+/// What a function of the server says of an object.
+pub(super) fn written(function: impl Into<Oid>, object: Oid) -> Vec<u8> {
     text(function, &[object.into()])
 }
 

@@ -60,6 +60,7 @@ mod local_tables;
 pub(crate) mod lock_holders;
 mod maintenance;
 mod message;
+mod nameless;
 mod object_access;
 pub mod own_schema;
 mod owned_objects;

@@ -82,6 +82,8 @@ main(void)
 	SHOW("COMM_PUTMESSAGE", "usize", offsetof(PQcommMethods, putmessage));
 	SHOW("COMM_SIZE", "usize", sizeof(PQcommMethods));
 	SHOW("CONNAME", "i16", Anum_pg_constraint_conname);
+	SHOW("CONTYPE", "i16", Anum_pg_constraint_contype);
+	SHOW("CONTYPID", "i16", Anum_pg_constraint_contypid);
 	SHOW("CONRELID", "i16", Anum_pg_constraint_conrelid);
 	SHOW("CONINDID", "i16", Anum_pg_constraint_conindid);
 	SHOW("CONPARENTID", "i16", Anum_pg_constraint_conparentid);
@@ -101,6 +103,10 @@ main(void)
 	SHOW("LANPLTRUSTED", "i16", Anum_pg_language_lanpltrusted);
 	SHOW("STATISTICS", "u32", StatisticExtRelationId);
 	SHOW("STATISTICS_NAME", "usize", offsetof(FormData_pg_statistic_ext, stxname));
+	SHOW("STXRELID", "i16", Anum_pg_statistic_ext_stxrelid);
+	SHOW("STXNAME", "i16", Anum_pg_statistic_ext_stxname);
+	SHOW("STXNAMESPACE", "i16", Anum_pg_statistic_ext_stxnamespace);
+	SHOW("STXKIND", "i16", Anum_pg_statistic_ext_stxkind);
 	SHOW("TWO_PHASE_STATE_LOCK", "usize", (size_t) TwoPhaseStateLock / sizeof(LWLockPadded));
 	SHOW("SLOT_CONTROL_LOCK", "usize", (size_t) ReplicationSlotControlLock / sizeof(LWLockPadded));
 	SHOW("CHECKPOINT_FORCE", "i32", CHECKPOINT_FORCE);

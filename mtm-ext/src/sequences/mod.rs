@@ -22,7 +22,7 @@ pub(crate) use exchange::{
 
 use crate::ddl::{Touched, emit, mark_replicable, publications, replicates, share, unnoted};
 use crate::guc;
-use crate::pg::catalog::{names, qualified_name};
+use crate::pg::catalog::{self, names, qualified_name};
 use crate::pg::{compat, parse, session, shmem};
 use crate::transaction::writes_past_cluster;
 use core::sync::atomic::Ordering;
@@ -261,6 +261,9 @@ fn adjust(relid: pg_sys::Oid, share: Share) -> Option<Position> {
         alter(relid, &mine, (to != at).then_some(to));
     }
     if record != Some(Record { user, share }) {
+        if record.is_some() {
+            forget(relid);
+        }
         remember(relid, &user, share);
     }
     Some(at)
@@ -485,35 +488,46 @@ fn alter(relid: pg_sys::Oid, to: &Definition, at: Option<Position>) {
     }
 }
 
-/// What we wrote about the sequence.
+/// A row of `mtm.sequence_definitions`.
+#[derive(Clone, Copy)]
+#[repr(C)]
+struct Row {
+    _sequence: pg_sys::Oid,
+    node: i32,
+    stride: i32,
+    start: i64,
+    increment: i64,
+    min: i64,
+    max: i64,
+    cycle: bool,
+}
+
+/// What we wrote about the sequence. Not by a query: to plan one takes longer than to make a sequence.
 fn recorded(relid: pg_sys::Oid) -> Option<Record> {
-    let query = "SELECT node, stride, start, increment, min, max, cycle \
-                 FROM mtm.sequence_definitions WHERE sequence = $1";
-    let record = Spi::connect_mut(|client| {
-        let mut rows = client.update(query, Some(1), &[relid.into()])?;
-        let Some(row) = rows.next() else { return Ok(None) };
-        let number = |i| row.get::<i64>(i).map(Option::unwrap_or_default);
-        let small = |i| row.get::<i32>(i).map(Option::unwrap_or_default);
-        let user = Definition {
-            start: number(3)?,
-            increment: number(4)?,
-            min: number(5)?,
-            max: number(6)?,
-            cycle: row.get::<bool>(7)?.unwrap_or_default(),
-        };
-        let node = u8::try_from(small(1)?).ok().and_then(NodeId::new);
-        let stride = u8::try_from(small(2)?).ok();
-        let share = node.zip(stride).and_then(|(node, stride)| Share::new(node, stride));
-        Ok::<_, pgrx::spi::Error>(share.map(|share| Record { user, share }))
-    });
-    record.unwrap_or_else(|e| ereport_spi(&e))
+    let mut found = None;
+    // SAFETY: inside a transaction. The list has this layout, without NULL, and its first column is the index's. The
+    // snapshot is the one that a query would take, and is given back.
+    unsafe {
+        pg_sys::CommandCounterIncrement();
+        let schema = pg_sys::get_namespace_oid(c"mtm".as_ptr(), false);
+        let [list, index] = [c"sequence_definitions", c"sequence_definitions_pkey"]
+            .map(|name| pg_sys::get_relname_relid(name.as_ptr(), schema));
+        let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetTransactionSnapshot());
+        catalog::scan(list, Some(index), [(1, relid)], snapshot, |row| {
+            found = Some(*pg_sys::GETSTRUCT(row).cast::<Row>());
+            true
+        });
+        pg_sys::UnregisterSnapshot(snapshot);
+    }
+    let Row { node, stride, start, increment, min, max, cycle, .. } = found?;
+    let share = Share::new(NodeId::new(u8::try_from(node).ok()?)?, u8::try_from(stride).ok()?)?;
+    Some(Record { user: Definition { start, increment, min, max, cycle }, share })
 }
 
 fn remember(relid: pg_sys::Oid, user: &Definition, share: Share) {
     let query = "INSERT INTO mtm.sequence_definitions \
                  (sequence, node, stride, start, increment, min, max, cycle) \
                  VALUES ($1, $2, $3, $4, $5, $6, $7, $8)";
-    forget(relid);
     run(
         query,
         &[

@@ -156,7 +156,20 @@ pub(super) fn set(name: &[u8], value: &[u8]) {
     set_as(pg_sys::GucContext::PGC_SUSET, name, value, 0);
 }
 
-/// The same, if the current user may. What is refused is only noted.
+/// The same, unless it is so: most are, and some take long to check.
+fn ensure(name: &[u8], value: &[u8]) {
+    let c_name = c_text(name);
+    // SAFETY: NULL for an unknown name, or a C string that is valid until the next call.
+    let is_so = unsafe {
+        let now = pg_sys::GetConfigOption(c_name.as_ptr(), true, false);
+        !now.is_null() && CStr::from_ptr(now).to_bytes() == value
+    };
+    if !is_so {
+        set(name, value);
+    }
+}
+
+/// As [`set`], if the current user may. What is refused is only noted.
 pub(crate) fn set_if_allowed(name: &[u8], value: &[u8]) {
     // SAFETY: a catalog look-up inside a transaction.
     let context = match unsafe { pg_sys::superuser() } {
@@ -195,7 +208,7 @@ pub(super) fn with_settings<R>(settings: &[(&[u8], &[u8])], work: impl FnOnce() 
     // SAFETY: the level is ended below, or by the transaction's abort.
     let level = unsafe { pg_sys::NewGUCNestLevel() };
     for (name, value) in settings {
-        set(name, value);
+        ensure(name, value);
     }
     let result = work();
     // SAFETY: ends our nest level.
@@ -240,10 +253,10 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
     let ends = |name: &[u8]| name == b"exit_on_error" || name.starts_with(b"transaction_");
     for (name, value) in s.settings.iter().filter(|(name, _)| !is_of_library(name) && !ends(name)) {
         let places = name == b"default_tablespace";
-        set(name, if places { tablespace::default_or_none(value, current) } else { value });
+        ensure(name, if places { tablespace::default_or_none(value, current) } else { value });
     }
     set(b"check_function_bodies", b"off");
-    set(b"session_replication_role", if whole { b"origin" } else { b"replica" });
+    ensure(b"session_replication_role", if whole { b"origin" } else { b"replica" });
     Times { transaction: s.transaction_time, statement: s.statement_time }.set();
     let login = Login::begin(asks);
     let confined = if whole && login.is_some() { 0 } else { impersonation::RESTRICTED };

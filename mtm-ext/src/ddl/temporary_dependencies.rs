@@ -57,15 +57,18 @@ pub(super) fn noting<R>(look: impl FnOnce() -> R) -> (R, Vec<Object>) {
 
 /// Whether this object is temporary or needs, directly or not, something that is.
 pub(crate) fn is_temporary(class: pg_sys::Oid, object: pg_sys::Oid) -> bool {
-    let is = leads_to_temporary(class, object);
+    let is = leads_to_temporary(&[(class, object)]);
     if is {
         FOUND.with_borrow_mut(|found| found.iter_mut().for_each(|all| all.push((class, object))));
     }
     is
 }
 
-fn leads_to_temporary(class: pg_sys::Oid, object: pg_sys::Oid) -> bool {
-    let (mut seen, mut open) = (vec![(class, object)], vec![(class, object)]);
+/// Whether one of these does.
+fn leads_to_temporary(objects: &[Object]) -> bool {
+    let key = |(class, object): Object| (class.to_u32(), object.to_u32());
+    let mut seen: BTreeSet<_> = objects.iter().copied().map(key).collect();
+    let mut open = objects.to_vec();
     while let Some(one) = open.pop() {
         if one.0 == pg_sys::NamespaceRelationId {
             // SAFETY: reads the name of a schema.
@@ -76,8 +79,7 @@ fn leads_to_temporary(class: pg_sys::Oid, object: pg_sys::Oid) -> bool {
         }
         let mut note = |needed: Object| {
             // What initdb makes needs nothing of users'.
-            if needed.1.to_u32() >= pg_sys::FirstNormalObjectId && !seen.contains(&needed) {
-                seen.push(needed);
+            if needed.1.to_u32() >= pg_sys::FirstNormalObjectId && seen.insert(key(needed)) {
                 open.push(needed);
             }
         };
@@ -134,9 +136,12 @@ pub(super) fn refuse_common(effects: &Effects) {
     }
     // SAFETY: between two commands of a transaction.
     unsafe { pg_sys::CommandCounterIncrement() };
-    let mut objects = objects.into_iter().map(|(class, object)| (class.into(), object.into()));
+    let objects: Vec<Object> =
+        objects.into_iter().map(|(class, object)| (class.into(), object.into())).collect();
     // A statement reaches temporary children of its table, too.
-    if objects.any(|one: Object| leads_to_temporary(one.0, one.1) && !is_in_temporary_schema(one)) {
+    let is_refused = |one: &Object| leads_to_temporary(&[*one]) && !is_in_temporary_schema(*one);
+    // All at once first: they need the same things, and nearly never anything temporary.
+    if leads_to_temporary(&objects) && objects.iter().any(is_refused) {
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
             "cannot replicate an object that needs a temporary one",

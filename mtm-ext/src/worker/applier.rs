@@ -13,6 +13,8 @@ use crate::{dmq, health, machine};
 use core::panic::AssertUnwindSafe;
 use core::sync::atomic::Ordering;
 use mtm_core::{Gid, NodeId};
+use mtm_logrep::ddl::Message;
+use mtm_logrep::row::{RowMessage, RowReader, Step};
 use mtm_node::reach::Reach;
 use mtm_node::{Effect, Input, Role};
 use mtm_paxos::commit::{Decree, ParticipantState};
@@ -199,7 +201,10 @@ impl InPlace {
         if task.len() > SMALL || start < self.not_before {
             return false;
         }
-        let Ok((gid, rows @ Rows::Memory(_))) = spill::decode(task) else { return false };
+        let Ok((gid, rows @ Rows::Memory(bytes))) = spill::decode(task) else { return false };
+        if begins_with_statement(bytes) {
+            return false;
+        }
         // What comes from here on is meant for this transaction.
         proc::allow_cancel();
         if !take_note(&gid) {
@@ -248,6 +253,15 @@ impl InPlace {
         bgworker::report_idle();
         done
     }
+}
+
+/// Whether rows begin with a schema change. That is for a worker, who would only get it later if it were tried here.
+fn begins_with_statement(rows: &[u8]) -> bool {
+    let Some(Ok(Step::Message(RowMessage::Ddl(first)))) = RowReader::new(rows).step() else {
+        return false;
+    };
+    mtm_logrep::rights::is_rights(first)
+        || matches!(Message::decode(first), Ok(Message::Statement(_)))
 }
 
 /// `lock_not_available`

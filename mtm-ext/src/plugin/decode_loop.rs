@@ -9,7 +9,7 @@
 //! for a peer that does not read, and serves its answers and the timeouts meanwhile. `sent_lsn` is
 //! behind by what one turn decodes at most; a peer that is told an older place confirms less.
 
-use super::Context;
+use super::{Context, moves};
 use crate::pg::proc;
 use core::cell::Cell;
 use core::ffi::c_char;
@@ -84,7 +84,10 @@ unsafe extern "C-unwind" fn decode_heap2(ctx: Context, buffer: *mut pg_sys::XLog
 
 unsafe extern "C-unwind" fn decode_heap(ctx: Context, buffer: *mut pg_sys::XLogRecordBuffer) {
     // SAFETY: PostgreSQL's arguments.
-    unsafe { decode(CORE.get()[1], ctx, buffer) }
+    unsafe {
+        moves::note((*ctx).reader);
+        decode(CORE.get()[1], ctx, buffer);
+    }
 }
 
 /// # Safety

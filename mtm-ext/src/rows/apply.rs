@@ -155,7 +155,11 @@ impl Applier {
         while let Some(step) = reader.step() {
             let message = match step.unwrap_or_else(|e| error::malformed(&e)) {
                 Step::Message(message) => message,
-                Step::Lock { .. } | Step::Notify(_) if self.skip => continue,
+                _ if self.skip => continue,
+                Step::Move { table, old } => {
+                    self.delete(table, old, true);
+                    continue;
+                }
                 Step::Notify(message) => {
                     let pushed = self.notifications.push(message);
                     pushed.unwrap_or_else(|e| error::malformed(&e));
@@ -172,7 +176,7 @@ impl Applier {
                 _ if self.skip => {}
                 RowMessage::Insert { table, new } => self.insert(table, &new),
                 RowMessage::Update { table, old, new } => self.update(table, old, &new),
-                RowMessage::Delete { table, old } => self.delete(table, old),
+                RowMessage::Delete { table, old } => self.delete(table, old, false),
                 RowMessage::Truncate { tables, cascade: _, restart } => {
                     self.settle();
                     self.truncate(tables, restart);
@@ -308,14 +312,14 @@ impl Applier {
         self.row_ends(table, open);
     }
 
-    fn delete(&mut self, table: u32, old: Old<'_>) {
+    fn delete(&mut self, table: u32, old: Old<'_>, moves: bool) {
         let mut open = self.row_begins(table);
         // SAFETY: as `insert`.
         unsafe {
             self.store_wanted(&mut open, table, Some(old), None);
             loop {
                 self.find(&mut open, table, "DELETE", Strength::Update);
-                if change::remove(&mut open, &mut self.pending) {
+                if change::remove(&mut open, moves, &mut self.pending) {
                     break;
                 }
             }

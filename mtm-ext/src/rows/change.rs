@@ -64,17 +64,18 @@ pub(super) unsafe fn replace(open: &mut Open, pending: &mut Pending) -> bool {
     }
 }
 
-/// Removes the row in `open.local`; false when it must be found again.
+/// Removes the row in `open.local`; false when it must be found again. If it `moves` to another partition, who
+/// has waited for it gets the server's error instead of taking it for deleted.
 ///
 /// # Safety
 /// As [`replace`].
-pub(super) unsafe fn remove(open: &mut Open, pending: &mut Pending) -> bool {
+pub(super) unsafe fn remove(open: &mut Open, moves: bool, pending: &mut Pending) -> bool {
     const MODE: pg_sys::LockTupleMode::Type = pg_sys::LockTupleMode::LockTupleExclusive;
     // SAFETY: the caller's promise.
     unsafe {
         let mut wait = false;
         loop {
-            match try_delete(open, wait, pending) {
+            match try_delete(open, moves, wait, pending) {
                 Attempt::Done => return true,
                 Attempt::Gone => return false,
                 Attempt::Held if !lock_row(open, MODE) => return false,
@@ -160,7 +161,7 @@ unsafe fn try_update(
 
 /// # Safety
 /// `open.local` holds the row to remove.
-unsafe fn try_delete(open: &Open, wait: bool, pending: &mut Pending) -> Attempt {
+unsafe fn try_delete(open: &Open, moves: bool, wait: bool, pending: &mut Pending) -> Attempt {
     let mut failure = pg_sys::TM_FailureData::default();
     let none = core::ptr::null_mut();
     // SAFETY: as simple_table_tuple_delete, but the answer is ours to handle.
@@ -169,7 +170,7 @@ unsafe fn try_delete(open: &Open, wait: bool, pending: &mut Pending) -> Attempt 
         let tid = &raw mut (*local).tts_tid;
         let cid = pg_sys::GetCurrentCommandId(true);
         let result =
-            pg_sys::table_tuple_delete(rel, tid, cid, none, none, wait, &mut failure, false);
+            pg_sys::table_tuple_delete(rel, tid, cid, none, none, wait, &mut failure, moves);
         let attempt = attempt(result);
         if matches!(attempt, Attempt::Done) {
             pending.deleted(open);

@@ -15,6 +15,10 @@ use crate::guc;
 use crate::pg::compat;
 use mtm_node::protocol::Protocol;
 
+/// In the header of a deleted row: it moves to another partition. No stored row has both of these bits, which are
+/// left from the VACUUM FULL of PostgreSQL 8.
+pub const MOVED: u16 = pg_sys::HEAP_MOVED as u16;
+
 /// Whether a change has become bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoded {
@@ -243,7 +247,11 @@ impl RowEncoder {
                     put_row(w.tuple(plan.columns.len()), plan, &self.new);
                 }
                 _ => {
-                    w.delete(number);
+                    let moves = (*(*old).t_data).t_infomask & MOVED == MOVED;
+                    match moves && session::writes(Protocol::THIRD) {
+                        true => w.move_out(number),
+                        false => w.delete(number),
+                    }
                     put_old(&mut w, plan, &self.old);
                 }
             }

@@ -10,6 +10,7 @@
 //! 'I' table:var  row                                 INSERT
 //! 'U' table:var  '-' row | 'K' key row | 'O' row row UPDATE: old key or old row, then the new row
 //! 'X' table:var  'K' key | 'O' row                   DELETE
+//! 'M' table:var  'K' key | 'O' row                   DELETE of a row that moves to another partition
 //! 'L' table:var strength:u8  'K' key | 'O' row       a lock on a row, see [`Strength`]
 //! 'T' flags:u8 n:var table:var...                    TRUNCATE (bit 0 cascade, bit 1 restart)
 //! 'D' len:u32 bytes                                  DDL, opaque here
@@ -80,11 +81,19 @@ pub enum RowMessage<'a> {
     Subxact(u32),
 }
 
-/// What [`RowReader::step`] reads: a message, or what changes nothing.
+/// What [`RowReader::step`] reads: a message, or what only matters to other transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
     /// A change, or what helps to read changes.
     Message(RowMessage<'a>),
+    /// A removed row that is inserted into another partition. For who reads messages only it is a
+    /// [`RowMessage::Delete`].
+    Move {
+        /// Number of the table that it leaves.
+        table: u32,
+        /// How to find it.
+        old: Old<'a>,
+    },
     /// A row that is locked until the transaction ends.
     Lock {
         /// Number of the table.
@@ -151,6 +160,7 @@ mod tag {
     pub(super) const INSERT: u8 = b'I';
     pub(super) const UPDATE: u8 = b'U';
     pub(super) const DELETE: u8 = b'X';
+    pub(super) const MOVE: u8 = b'M';
     pub(super) const LOCK: u8 = b'L';
     pub(super) const TRUNCATE: u8 = b'T';
     pub(super) const DDL: u8 = b'D';

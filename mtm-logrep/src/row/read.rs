@@ -70,6 +70,11 @@ impl<'a> RowReader<'a> {
                 let missing = self.reader.error(DecodeErrorKind::Range("old row"));
                 RowMessage::Delete { table, old: self.old()?.ok_or(missing)? }
             }
+            tag::MOVE => {
+                let table = self.table()?;
+                let missing = self.reader.error(DecodeErrorKind::Range("old row"));
+                return Ok(Step::Move { table, old: self.old()?.ok_or(missing)? });
+            }
             tag::LOCK => {
                 let table = self.table()?;
                 let unknown = self.reader.error(DecodeErrorKind::Unknown("row lock"));
@@ -137,6 +142,9 @@ impl<'a> Iterator for RowReader<'a> {
         loop {
             match self.step()? {
                 Ok(Step::Message(message)) => return Some(Ok(message)),
+                Ok(Step::Move { table, old }) => {
+                    return Some(Ok(RowMessage::Delete { table, old }));
+                }
                 Ok(Step::Lock { .. } | Step::Notify(_)) => {}
                 Err(error) => return Some(Err(error)),
             }

@@ -38,6 +38,7 @@ enum Message {
     Insert(Row),
     Update(Option<(bool, Row)>, Row),
     Delete(bool, Row),
+    Move(bool, Row),
     Lock(u8, bool, Row),
     Truncate(usize, bool, bool),
     Ddl(Vec<u8>),
@@ -63,6 +64,7 @@ fn message() -> impl Strategy<Value = Message> {
         (prop::option::of((any::<bool>(), row())), row())
             .prop_map(|(old, new)| Message::Update(old, new)),
         (any::<bool>(), row()).prop_map(|(full, old)| Message::Delete(full, old)),
+        (any::<bool>(), row()).prop_map(|(full, old)| Message::Move(full, old)),
         (0u8..4, any::<bool>(), row()).prop_map(|(how, full, old)| Message::Lock(how, full, old)),
         (0usize..4, any::<bool>(), any::<bool>()).prop_map(|(n, c, r)| Message::Truncate(n, c, r)),
         prop::collection::vec(any::<u8>(), 0..50).prop_map(Message::Ddl),
@@ -96,6 +98,10 @@ fn write(w: &mut RowWriter<'_>, message: &Message) {
             w.delete(0);
             put_old(w, *full, old);
         }
+        Message::Move(full, old) => {
+            w.move_out(0);
+            put_old(w, *full, old);
+        }
         Message::Lock(strength, full, old) => {
             w.lock(0, Strength::from_number(*strength).expect("one of four"));
             put_old(w, *full, old);
@@ -123,6 +129,9 @@ fn equal(wrote: &Message, read: &Step<'_>) -> bool {
     let read = match (wrote, read) {
         (Message::Lock(how, full, row), Step::Lock { table: 0, strength, old }) => {
             return *how == *strength as u8 && same_old(*full, row, old);
+        }
+        (Message::Move(full, row), Step::Move { table: 0, old }) => {
+            return same_old(*full, row, old);
         }
         (Message::Notify(wrote), Step::Notify(read)) => return wrote == read,
         (_, Step::Message(read)) => read,

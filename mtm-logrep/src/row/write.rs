@@ -44,6 +44,12 @@ impl<'a> RowWriter<'a> {
         var(self.out, u64::from(table));
     }
 
+    /// As [`Self::delete`], of a row that moves to another partition.
+    pub fn move_out(&mut self, table: u32) {
+        self.out.push(tag::MOVE);
+        var(self.out, u64::from(table));
+    }
+
     /// Starts the lock of a row; [`Self::key`] or [`Self::row`] follows.
     pub fn lock(&mut self, table: u32, strength: Strength) {
         self.out.push(tag::LOCK);

@@ -8,6 +8,7 @@
 
 #include "postgres.h"
 
+#include "access/heapam_xlog.h"
 #include "access/heaptoast.h"
 #include "access/printtup.h"
 #include "access/twophase.h"
@@ -115,5 +116,10 @@ main(void)
 	SHOW("TWO_PHASE_END", "u8", TWOPHASE_RM_END_ID);
 	SHOW("STATEMENT_TIMEOUT", "u32", STATEMENT_TIMEOUT);
 	SHOW("SYNC_STANDBY_DEFINED", "u8", SYNC_STANDBY_DEFINED);
+	SHOW("HEAP_OPERATION", "u8", XLOG_HEAP_OPMASK);
+	SHOW("HEAP_DELETE", "u8", XLOG_HEAP_DELETE);
+	SHOW("DELETE_FLAGS", "usize", offsetof(xl_heap_delete, flags));
+	SHOW("DELETE_IS_MOVE", "u8", XLH_DELETE_IS_PARTITION_MOVE);
+	SHOW("DELETED_INFOMASK", "usize", SizeOfHeapDelete + offsetof(xl_heap_header, t_infomask));
 	return 0;
 }

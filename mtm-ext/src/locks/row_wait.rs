@@ -3,14 +3,15 @@
 //! The plan below ModifyTable and LockRows hands them over, one by one. Once another node's transaction has
 //! ended, its row is here as well, and the server's own code goes on with it as with one that a transaction
 //! of this server has changed: in READ COMMITTED it finds the newest version and checks the condition again.
-//! Rows that are about to be inserted are looked after in [`new_rows`].
+//! Rows that are about to be inserted are looked after in [`new_rows`], and new values of others in [`changed_values`].
 
+mod changed_values;
 mod new_rows;
 mod unique_values;
 
 use super::for_update;
 use crate::pg::callbacks::{Got, Policy, callbacks};
-use crate::pg::parse::elements;
+use crate::pg::parse::{elements, oids};
 use crate::pg::{compat, shmem};
 use core::cell::RefCell;
 use core::ffi::{CStr, c_int, c_void};
@@ -27,6 +28,8 @@ enum Taker {
     Changes(*mut pg_sys::ModifyTableState),
     Inserts(*mut pg_sys::ModifyTableState),
     Locks(*mut pg_sys::LockRowsState),
+    /// A MERGE that locks none of them.
+    Reads,
 }
 
 /// How a column's values are hashed: by which function, and under which collation.
@@ -41,6 +44,8 @@ struct Table {
     key: Vec<(i16, Hashed)>,
     /// Whether it has none: then each change gives a row another name.
     is_keyless: bool,
+    /// A unique index of such a table, with its name. A row that has no null there is known by that alone.
+    unique: Option<(u64, Vec<(i16, Hashed)>)>,
     /// For rows that are read to see their key.
     slot: *mut pg_sys::TupleTableSlot,
 }
@@ -54,8 +59,14 @@ struct Watched {
     tables: Vec<Table>,
     /// Tables that get new rows.
     targets: Vec<new_rows::Target>,
+    /// Tables whose rows are updated.
+    updated: Vec<changed_values::Updated>,
+    /// What a MERGE does with the rows.
+    actions: Vec<changed_values::Action>,
     /// Nobody is asked for further rows.
     enough: bool,
+    /// Nor for further unique values.
+    enough_values: bool,
 }
 
 thread_local! {
@@ -99,11 +110,17 @@ unsafe extern "C-unwind" fn visit(node: *mut pg_sys::PlanState, inserts: *mut c_
                         let inserts = &mut *inserts.cast::<Vec<*mut pg_sys::ModifyTableState>>();
                         inserts.push(state);
                     }
-                    CmdType::CMD_MERGE if !may_change(state) => {}
-                    _ => watch_plan((*node).lefttree, Taker::Changes(state)),
+                    CmdType::CMD_MERGE => {
+                        let taker =
+                            if may_change(state) { Taker::Changes(state) } else { Taker::Reads };
+                        if watch_plan((*node).lefttree, taker) {
+                            changed_values::watch_merge((*node).lefttree, state);
+                        }
+                    }
+                    _ => _ = watch_plan((*node).lefttree, Taker::Changes(state)),
                 }
             }
-            NodeTag::T_LockRowsState => watch_plan((*node).lefttree, Taker::Locks(node.cast())),
+            NodeTag::T_LockRowsState => _ = watch_plan((*node).lefttree, Taker::Locks(node.cast())),
             _ => {}
         }
         compat::walk_plan_state(node, visit, inserts)
@@ -127,17 +144,19 @@ unsafe fn may_change(state: *mut pg_sys::ModifyTableState) -> bool {
     }
 }
 
+/// Whether it was not watched before, and is now.
+///
 /// # Safety
 /// As [`visit`].
-unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) {
+unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
     // SAFETY: on its first call the server takes from this field what it calls from then on. The plan is
     // forgotten when the memory goes in which it lies.
     unsafe {
         let Some(next) = (!plan.is_null()).then(|| (*plan).ExecProcNodeReal).flatten() else {
-            return;
+            return false;
         };
         if next as usize == next_row as *const () as usize {
-            return;
+            return false;
         }
         let context = (*(*plan).state).es_query_cxt;
         let callback =
@@ -150,10 +169,20 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) {
         });
         pg_sys::MemoryContextRegisterResetCallback(context, callback);
         WATCHED.with_borrow_mut(|all| {
-            let (tables, targets) = (Vec::new(), Vec::new());
-            all.push(Watched { plan, next, taker, tables, targets, enough: false });
+            all.push(Watched {
+                plan,
+                next,
+                taker,
+                tables: Vec::new(),
+                targets: Vec::new(),
+                updated: Vec::new(),
+                actions: Vec::new(),
+                enough: false,
+                enough_values: false,
+            });
         });
         (*plan).ExecProcNodeReal = Some(next_row);
+        true
     }
 }
 
@@ -208,10 +237,11 @@ unsafe extern "C-unwind" fn lock_rows(
                 true
             }
             Taker::Inserts(state) => {
-                new_rows::lock(plan, state, slot);
+                new_rows::lock(plan, state, slot, new_rows::Source::Insert);
                 true
             }
             Taker::Locks(state) => lock_marked(plan, state, slot),
+            Taker::Reads => true,
         }
     }
 }
@@ -249,16 +279,23 @@ unsafe fn lock_changed(
         if !for_update::is_shared(info.ri_RelationDesc) {
             return;
         }
+        let updates = (*state).operation == CmdType::CMD_UPDATE;
+        let change = updates.then(|| changed_values::change_at(plan, state, target, slot, place));
+        let change = change.flatten();
         let strength = || {
-            let updates = (*state).operation == CmdType::CMD_UPDATE;
             let no_key = LockTupleMode::LockTupleNoKeyExclusive;
-            match updates && pg_sys::ExecUpdateLockMode((*state).ps.state, target) == no_key {
+            let sets_no_key =
+                updates && pg_sys::ExecUpdateLockMode((*state).ps.state, target) == no_key;
+            match sets_no_key || change.is_some_and(|change| change.keeps_keys()) {
                 true => Strength::NoKeyUpdate,
                 false => Strength::Update,
             }
         };
         if lock_at(plan, info.ri_RelationDesc, place, strength, Policy::Wait) == Got::Enough {
             with_watched(plan, |watched| watched.enough = true);
+        }
+        if let Some(change) = change {
+            change.lock(plan, state);
         }
     }
 }
@@ -338,7 +375,7 @@ unsafe fn lock_at(
     let had = (callbacks().rows_locked)();
     loop {
         let got = (callbacks().lock_row)(row, strength, policy);
-        match name().filter(|_| got == Got::Asked) {
+        match (got == Got::Asked).then(name).flatten() {
             Some(newer) if newer != row => row = newer,
             _ => return got,
         }
@@ -409,8 +446,14 @@ unsafe fn hash_row(table: &Table, relation: pg_sys::Relation, place: pg_sys::Dat
             return None;
         }
         pg_sys::slot_getallattrs(table.slot);
-        let mut key = 0u64;
-        for (number, column) in &table.key {
+        let is_whole = |columns: &[(i16, Hashed)]| {
+            columns.iter().all(|(number, _)| hidden(table.slot, i32::from(*number)).is_some())
+        };
+        let (mut key, columns) = match &table.unique {
+            Some((name, columns)) if is_whole(columns) => (*name, columns),
+            _ => (0, &table.key),
+        };
+        for (number, column) in columns {
             key = add_value(key, *column, hidden(table.slot, i32::from(*number)));
         }
         pg_sys::ExecClearTuple(table.slot);
@@ -444,9 +487,13 @@ unsafe fn describe(state: *mut pg_sys::EState, relation: pg_sys::Relation) -> Ta
         let slot = pg_sys::table_slot_create(relation, &raw mut (*state).es_tupleTable);
         pg_sys::MemoryContextSwitchTo(before);
         let (relid, name) = ((*relation).rd_id, name_of(relation));
-        let is_keyless = key_index(relation) == pg_sys::InvalidOid;
-        let key = if is_keyless { all_of(relation) } else { key_of(relation).unwrap_or_default() };
-        Table { relid, name, key, is_keyless, slot }
+        let index = key_index(relation);
+        let is_keyless = index == pg_sys::InvalidOid;
+        let (key, unique) = match is_keyless {
+            true => (all_of(relation), unique_of(relation)),
+            false => (columns_of(relation, index).unwrap_or_default(), None),
+        };
+        Table { relid, name, key, is_keyless, unique, slot }
     }
 }
 
@@ -522,15 +569,41 @@ unsafe fn all_of(relation: pg_sys::Relation) -> Vec<(i16, Hashed)> {
     }
 }
 
-/// The columns of a table's key; `None` if one of them cannot be hashed.
+/// One of the indexes to which foreign keys can refer, with its name: the same one on all nodes.
 ///
 /// # Safety
-/// The table is open, and has a key.
-unsafe fn key_of(relation: pg_sys::Relation) -> Option<Vec<(i16, Hashed)>> {
+/// The table is open.
+unsafe fn unique_of(relation: pg_sys::Relation) -> Option<(u64, Vec<(i16, Hashed)>)> {
+    let lock = pg_sys::AccessShareLock as c_int;
+    // SAFETY: the caller's promise; each index is closed again.
+    unsafe {
+        let named = |relid: Oid| {
+            let index = pg_sys::index_open(relid, lock);
+            let form = &*(*index).rd_index;
+            let is_plain = form.indisunique
+                && form.indisvalid
+                && form.indimmediate
+                && !form.indisexclusion
+                && pg_sys::RelationGetIndexExpressions(index).is_null()
+                && pg_sys::RelationGetIndexPredicate(index).is_null();
+            let name = is_plain.then(|| name_of(index));
+            pg_sys::index_close(index, lock);
+            Some((name?, columns_of(relation, relid)?))
+        };
+        let all = oids(pg_sys::RelationGetIndexList(relation)).into_iter();
+        all.filter_map(named).min_by_key(|(name, _)| *name)
+    }
+}
+
+/// The columns of an index; `None` if one of them cannot be hashed.
+///
+/// # Safety
+/// The table is open, and has this index, which has no expressions.
+unsafe fn columns_of(relation: pg_sys::Relation, index: Oid) -> Option<Vec<(i16, Hashed)>> {
     let lock = pg_sys::AccessShareLock as c_int;
     // SAFETY: the caller's promise; an index has as many collations as columns.
     unsafe {
-        let index = pg_sys::index_open(key_index(relation), lock);
+        let index = pg_sys::index_open(index, lock);
         let form = &*(*index).rd_index;
         let columns = form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs()));
         let collation = |at: usize| *(*index).rd_indcollation.add(at);

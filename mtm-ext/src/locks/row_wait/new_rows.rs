@@ -17,6 +17,28 @@ use pgrx::pg_sys::{self, LockTupleMode, Oid, OnConflictAction};
 /// New rows take no more places than these, so that an import leaves some for rows that it changes afterwards.
 const MOST_NEW: u32 = MOST_ROWS as u32 / 2;
 
+/// Where a new row comes from. It has the columns of the table that the statement names, unless it replaces one.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Source {
+    /// From the plan of an INSERT.
+    Insert,
+    /// From this list of a MERGE's action.
+    Merge(*mut pg_sys::List),
+    /// From another partition.
+    Moves,
+    /// It takes the place of this row of this table.
+    Replaces(*mut pg_sys::ResultRelInfo, *mut pg_sys::TupleTableSlot),
+}
+
+impl Source {
+    const fn old(self) -> Option<*mut pg_sys::TupleTableSlot> {
+        match self {
+            Self::Replaces(_, old) => Some(old),
+            _ => None,
+        }
+    }
+}
+
 /// A unique index.
 #[derive(Debug)]
 struct Unique {
@@ -31,6 +53,8 @@ struct Unique {
 #[derive(Debug)]
 pub(super) struct Target {
     relid: Oid,
+    /// Whether they replace others.
+    replaces: bool,
     name: u64,
     /// Where the plan has the value of each column.
     places: Vec<Option<i16>>,
@@ -67,7 +91,7 @@ pub(super) unsafe fn may_meet_others(state: *mut pg_sys::ModifyTableState) -> bo
         let places = places(relation, relation);
         oids(pg_sys::RelationGetIndexList(relation)).into_iter().any(|index| {
             let index = pg_sys::index_open(index, lock);
-            let meets = is_unique(index) && !gets_own_values(state, index, &places);
+            let meets = is_unique(index) && !gets_own_values(state, Source::Insert, index, &places);
             pg_sys::index_close(index, lock);
             meets
         })
@@ -85,17 +109,23 @@ unsafe fn is_unique(index: pg_sys::Relation) -> bool {
 /// The index is open, and of a table with these places of its columns.
 unsafe fn gets_own_values(
     state: *mut pg_sys::ModifyTableState,
+    source: Source,
     index: pg_sys::Relation,
     places: &[Option<i16>],
 ) -> bool {
     // SAFETY: the caller's promise. 0 stands for an expression.
     unsafe {
-        let (plan, form) = ((*(*state).ps.plan).lefttree, &*(*index).rd_index);
+        let (plan, form) = ((*state).ps.plan, &*(*index).rd_index);
+        let equal_nulls = form.indnullsnotdistinct;
+        let is_own = |place| match source {
+            Source::Insert => unique_values::gives((*plan).lefttree, place, equal_nulls),
+            Source::Merge(values) => unique_values::are_merged(plan, values, place, equal_nulls),
+            Source::Moves | Source::Replaces(..) => false,
+        };
         let columns = form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs()));
         columns.iter().any(|number| {
             let at = usize::try_from(*number).ok().and_then(|number| number.checked_sub(1));
-            let place = at.and_then(|at| places[at]);
-            place.is_some_and(|place| unique_values::gives(plan, place, form.indnullsnotdistinct))
+            at.and_then(|at| places[at]).is_some_and(is_own)
         })
     }
 }
@@ -126,42 +156,79 @@ unsafe fn places(relation: pg_sys::Relation, named: pg_sys::Relation) -> Vec<Opt
 /// Asks for a new row of a watched plan, and waits for it.
 ///
 /// # Safety
-/// As [`super::lock_rows`]; `state` is about to insert the row.
+/// As [`super::lock_rows`]; `state` is about to store the row.
 pub(super) unsafe fn lock(
     plan: *mut pg_sys::PlanState,
     state: *mut pg_sys::ModifyTableState,
     slot: *mut pg_sys::TupleTableSlot,
+    source: Source,
 ) {
+    if with_watched(plan, |watched| watched.enough_values) != Some(false) {
+        return;
+    }
     // SAFETY: the caller's promise. The partition is found as the server does it in a moment, before any trigger
     // for rows. What is known of the table is taken out of the list while functions run that may run queries.
     unsafe {
-        let (estate, named) = ((*state).ps.state, (*state).resultRelInfo);
-        let info = match (*state).mt_partition_tuple_routing {
-            routing if routing.is_null() => named,
-            routing => compat::ExecFindPartition(state, named, routing, slot, estate),
+        let (estate, named) = ((*state).ps.state, named(state));
+        let info = match (source, (*state).mt_partition_tuple_routing) {
+            (Source::Replaces(info, _), _) => info,
+            (_, routing) if routing.is_null() => named,
+            (_, routing) => compat::ExecFindPartition(state, named, routing, slot, estate),
         };
         let relation = (*info).ri_RelationDesc;
         if !for_update::is_shared(relation) {
             return;
         }
-        let relid = (*relation).rd_id;
+        let which = ((*relation).rd_id, source.old().is_some());
         let known = with_watched(plan, |watched| {
-            let at = watched.targets.iter().position(|target| target.relid == relid)?;
+            let at = watched.targets.iter().position(|one| (one.relid, one.replaces) == which)?;
             Some(watched.targets.swap_remove(at))
         });
-        let target = known.flatten().unwrap_or_else(|| Target::describe(state, info));
+        let target = known.flatten().unwrap_or_else(|| Target::describe(state, info, source));
         let context = expressions(estate);
         let (row, memory) = ((*context).ecxt_scantuple, (*context).ecxt_per_tuple_memory);
         let before = pg_sys::MemoryContextSwitchTo(memory);
         target.fill(info, estate, slot);
-        let got = target.ask(plan, state, info);
+        let got = target.ask(plan, state, info, source.old());
         pg_sys::ExecClearTuple(target.row);
         pg_sys::MemoryContextSwitchTo(before);
         (*context).ecxt_scantuple = row;
         with_watched(plan, |watched| {
-            watched.enough = got == Got::Enough;
+            watched.enough_values = got == Got::Enough;
+            watched.enough |= watched.enough_values && matches!(source, Source::Insert);
             watched.targets.push(target);
         });
+    }
+}
+
+/// The table that a statement names.
+///
+/// # Safety
+/// The statement runs.
+unsafe fn named(state: *mut pg_sys::ModifyTableState) -> *mut pg_sys::ResultRelInfo {
+    // SAFETY: the caller's promise.
+    unsafe {
+        match (*state).operation {
+            pg_sys::CmdType::CMD_INSERT => (*state).resultRelInfo,
+            _ => (*state).rootResultRelInfo,
+        }
+    }
+}
+
+/// Opens the indexes of a table, unless they are open.
+///
+/// # Safety
+/// `state` is about to store a row there, and the memory in use is its query's.
+pub(super) unsafe fn open_indexes(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+) {
+    // SAFETY: the caller's promise. The server opens them in the same way, and closes them with the query.
+    unsafe {
+        let has_indexes = (*(*(*info).ri_RelationDesc).rd_rel).relhasindex;
+        if has_indexes && (*info).ri_IndexRelationDescs.is_null() {
+            pg_sys::ExecOpenIndices(info, on_conflict(state) != OnConflictAction::ONCONFLICT_NONE);
+        }
     }
 }
 
@@ -192,17 +259,15 @@ impl Target {
     unsafe fn describe(
         state: *mut pg_sys::ModifyTableState,
         info: *mut pg_sys::ResultRelInfo,
+        source: Source,
     ) -> Self {
-        use OnConflictAction::{ONCONFLICT_NONE, ONCONFLICT_NOTHING, ONCONFLICT_UPDATE};
-        // SAFETY: the caller's promise. The server opens the indexes in the same way if they are not open yet, and
-        // closes them and the slot with the query.
+        use OnConflictAction::{ONCONFLICT_NOTHING, ONCONFLICT_UPDATE};
+        // SAFETY: the caller's promise. The server releases the slot with the query.
         unsafe {
             let (estate, relation) = ((*state).ps.state, (*info).ri_RelationDesc);
             let action = on_conflict(state);
             let before = pg_sys::MemoryContextSwitchTo((*estate).es_query_cxt);
-            if (*(*relation).rd_rel).relhasindex && (*info).ri_IndexRelationDescs.is_null() {
-                pg_sys::ExecOpenIndices(info, action != ONCONFLICT_NONE);
-            }
+            open_indexes(state, info);
             let ops = &raw const pg_sys::TTSOpsVirtual;
             let row = pg_sys::ExecInitExtraTupleSlot(estate, (*relation).rd_att, ops);
             pg_sys::MemoryContextSwitchTo(before);
@@ -216,10 +281,13 @@ impl Target {
                 ONCONFLICT_NOTHING => (Strength::NoKeyUpdate, Strength::KeyShare),
                 _ => (Strength::NoKeyUpdate, Strength::NoKeyUpdate),
             };
+            let replaces = source.old().is_some();
+            let given = if replaces { relation } else { (*named(state)).ri_RelationDesc };
             let mut target = Self {
                 relid: (*relation).rd_id,
+                replaces,
                 name: name_of(relation),
-                places: places(relation, (*(*state).resultRelInfo).ri_RelationDesc),
+                places: places(relation, given),
                 row,
                 computes: false,
                 arbiters: Vec::new(),
@@ -228,7 +296,7 @@ impl Target {
                 new,
                 met,
             };
-            if target.find_indexes(state, info) {
+            if target.find_indexes(state, info, source) {
                 let key_only = matches!(&target.arbiters[..], [only] if only.name == 0)
                     && pg_sys::list_length((*info).ri_onConflictArbiterIndexes) == 1
                     && target.others.is_empty();
@@ -251,6 +319,7 @@ impl Target {
         &mut self,
         state: *mut pg_sys::ModifyTableState,
         info: *mut pg_sys::ResultRelInfo,
+        source: Source,
     ) -> bool {
         // SAFETY: the caller's promise: there are so many indexes, each with what is known of it.
         unsafe {
@@ -259,15 +328,17 @@ impl Target {
             let is_generated = |number: &i16| {
                 *number > 0 && columns[usize::from(number.unsigned_abs()) - 1].attgenerated != 0
             };
-            let is_changed = (*info)
-                .ri_TrigDesc
-                .as_ref()
-                .is_some_and(|triggers| triggers.trig_insert_before_row);
+            let has_triggers = (*info).ri_TrigDesc.as_ref().is_some_and(|all| match source {
+                Source::Replaces(..) => all.trig_update_before_row,
+                _ => all.trig_insert_before_row,
+            });
             // No index has a virtual one.
             let is_stored = |column: &pg_sys::FormData_pg_attribute| {
                 column.attgenerated != 0 && !compat::is_virtual(column)
             };
             let has_generated = columns.iter().any(is_stored);
+            // The server prepares generated columns for what it does with a table first.
+            let is_changed = has_triggers || has_generated && !matches!(source, Source::Insert);
             let (key, arbiters) = (key_index(relation), (*info).ri_onConflictArbiterIndexes);
             for at in 0..(*info).ri_NumIndices as usize {
                 let index = *(*info).ri_IndexRelationDescs.add(at);
@@ -293,7 +364,7 @@ impl Target {
                 }
                 // Also if nobody is asked for it: the server's code looks for rows with its values.
                 self.computes |= is_computed && has_generated;
-                if form.indisexclusion || gets_own_values(state, index, &self.places) {
+                if form.indisexclusion || gets_own_values(state, source, index, &self.places) {
                     continue;
                 }
                 let Some(columns) = hashed_columns(relation, index, about) else { continue };
@@ -345,6 +416,7 @@ impl Target {
         plan: *mut pg_sys::PlanState,
         state: *mut pg_sys::ModifyTableState,
         info: *mut pg_sys::ResultRelInfo,
+        old: Option<*mut pg_sys::TupleTableSlot>,
     ) -> Got {
         // SAFETY: the caller's promise. The row that is met has just been found.
         unsafe {
@@ -353,11 +425,12 @@ impl Target {
             if action != OnConflictAction::ONCONFLICT_UPDATE && had >= MOST_NEW {
                 return Got::Enough;
             }
+            let lock_values = |indexes| self.lock_values(indexes, info, estate, old);
             if !self.looks {
-                let got = self.lock_values(&self.arbiters, info, estate);
+                let got = lock_values(&self.arbiters);
                 return match got {
                     Got::Enough => got,
-                    _ => self.lock_values(&self.others, info, estate),
+                    _ => lock_values(&self.others),
                 };
             }
             let by_key = self.arbiters.iter().any(|unique| unique.name == 0);
@@ -378,14 +451,14 @@ impl Target {
                     }
                     None => {
                         has_values = true;
-                        self.lock_values(&self.arbiters, info, estate)
+                        lock_values(&self.arbiters)
                     }
                 };
                 match got {
                     // Whoever was waited for may have inserted, deleted or changed it.
                     Got::Asked => {}
                     Got::Enough => return got,
-                    _ if met.is_none() => return self.lock_values(&self.others, info, estate),
+                    _ if met.is_none() => return lock_values(&self.others),
                     _ => {
                         if action == OnConflictAction::ONCONFLICT_NOTHING {
                             // One server locks nothing, either.
@@ -398,6 +471,8 @@ impl Target {
         }
     }
 
+    /// Asks for those values of the new row that the `old` one has not.
+    ///
     /// # Safety
     /// As [`Self::ask`].
     unsafe fn lock_values(
@@ -405,11 +480,15 @@ impl Target {
         indexes: &[Unique],
         info: *mut pg_sys::ResultRelInfo,
         estate: *mut pg_sys::EState,
+        old: Option<*mut pg_sys::TupleTableSlot>,
     ) -> Got {
         let mut all = Got::Row;
         for index in indexes {
             // SAFETY: the caller's promise.
-            let Some(row) = (unsafe { self.name_in(index, info, estate) }) else { continue };
+            let name = |slot| unsafe { self.name_in(index, info, estate, slot) };
+            let Some(row) = name(self.row).filter(|row| old.and_then(name) != Some(*row)) else {
+                continue;
+            };
             match (callbacks().lock_row)(row, self.new, Policy::Wait) {
                 Got::Row => {}
                 Got::Enough => return Got::Enough,
@@ -419,7 +498,7 @@ impl Target {
         all
     }
 
-    /// The name of the new row's values in an index; `None` if they meet no others there.
+    /// The name of a row's values in an index; `None` if they meet no others there.
     ///
     /// # Safety
     /// As [`Self::ask`].
@@ -428,6 +507,7 @@ impl Target {
         unique: &Unique,
         info: *mut pg_sys::ResultRelInfo,
         estate: *mut pg_sys::EState,
+        slot: *mut pg_sys::TupleTableSlot,
     ) -> Option<Row> {
         const MOST: usize = pg_sys::INDEX_MAX_KEYS as usize;
         // SAFETY: the caller's promise; expressions are about the row in their context. What is prepared for them
@@ -435,7 +515,7 @@ impl Target {
         unsafe {
             let index = *(*info).ri_IndexRelationInfo.add(unique.at);
             let context = expressions(estate);
-            (*context).ecxt_scantuple = self.row;
+            (*context).ecxt_scantuple = slot;
             if !(*index).ii_Predicate.is_null() {
                 if (*index).ii_PredicateState.is_null() {
                     let condition = pg_sys::ExecPrepareQual((*index).ii_Predicate, estate);
@@ -447,7 +527,7 @@ impl Target {
             }
             let (mut values, mut nulls) = ([pg_sys::Datum::from(0); MOST], [false; MOST]);
             let (to, null) = (values.as_mut_ptr(), nulls.as_mut_ptr());
-            pg_sys::FormIndexDatum(index, self.row, estate, to, null);
+            pg_sys::FormIndexDatum(index, slot, estate, to, null);
             let mut key = unique.name;
             for ((column, value), null) in unique.columns.iter().zip(values).zip(nulls) {
                 if null && !(*index).ii_NullsNotDistinct {

@@ -36,6 +36,20 @@ pub(super) unsafe fn gives(plan: *mut pg_sys::Plan, column: i16, equal_nulls: bo
     unsafe { gives_within(plan, column, equal_nulls, &Cell::new(MOST_STEPS)) }
 }
 
+/// The same of the values that an action of a MERGE inserts.
+///
+/// # Safety
+/// The plan is that of the statement, and the list one of its actions'.
+pub(super) unsafe fn are_merged(
+    plan: *mut pg_sys::Plan,
+    values: *mut pg_sys::List,
+    column: i16,
+    equal_nulls: bool,
+) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { is_listed(plan, values, column, equal_nulls, &Cell::new(MOST_STEPS)) }
+}
+
 /// # Safety
 /// As [`gives`].
 unsafe fn gives_within(
@@ -44,12 +58,22 @@ unsafe fn gives_within(
     equal_nulls: bool,
     steps: &Cell<u32>,
 ) -> bool {
-    if plan.is_null() {
-        return false;
-    }
+    // SAFETY: the caller's promise.
+    unsafe { !plan.is_null() && is_listed(plan, (*plan).targetlist, column, equal_nulls, steps) }
+}
+
+/// # Safety
+/// A target list of this plan.
+unsafe fn is_listed(
+    plan: *mut pg_sys::Plan,
+    list: *mut pg_sys::List,
+    column: i16,
+    equal_nulls: bool,
+    steps: &Cell<u32>,
+) -> bool {
     // SAFETY: the caller's promise; a target list consists of such entries.
     unsafe {
-        let entries = elements::<pg_sys::TargetEntry>((*plan).targetlist);
+        let entries = elements::<pg_sys::TargetEntry>(list);
         let entry = entries.into_iter().find(|entry| (**entry).resno == column);
         entry.is_some_and(|entry| is_own(plan, (*entry).expr, equal_nulls, steps))
     }

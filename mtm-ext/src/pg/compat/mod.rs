@@ -93,6 +93,11 @@ unsafe extern "C-unwind" {
         slot: *mut pg_sys::TupleTableSlot,
         estate: *mut pg_sys::EState,
     ) -> *mut pg_sys::ResultRelInfo;
+    /// `executor/execPartition.h`: what is needed for that.
+    pub fn ExecSetupPartitionTupleRouting(
+        estate: *mut pg_sys::EState,
+        table: pg_sys::Relation,
+    ) -> *mut pg_sys::PartitionTupleRouting;
     /// `utils/datum.h`: whether two values look the same, whatever their compression or storage.
     pub fn datum_image_eq(
         a: pg_sys::Datum,

@@ -68,6 +68,20 @@ pub unsafe fn virtual_transaction(process: *const pg_sys::PGPROC) -> (c_int, u32
     unsafe { ((*process).vxid.procNumber, (*process).vxid.lxid) }
 }
 
+/// The first part of such a name.
+pub const fn backend_of(transaction: pg_sys::VirtualTransactionId) -> c_int {
+    transaction.procNumber
+}
+
+/// The lists of what a MERGE does with a table.
+///
+/// # Safety
+/// The table is one of a statement that runs.
+pub unsafe fn merge_actions(info: *const pg_sys::ResultRelInfo) -> Vec<*mut pg_sys::List> {
+    // SAFETY: the caller's promise.
+    unsafe { (*info).ri_MergeActions.to_vec() }
+}
+
 /// The number in the names of this process' temporary files.
 pub fn number_of_temporary_files() -> c_int {
     // SAFETY: a variable of this process.

@@ -73,6 +73,20 @@ pub unsafe fn virtual_transaction(process: *const pg_sys::PGPROC) -> (c_int, u32
     unsafe { ((*process).backendId, (*process).lxid) }
 }
 
+/// The first part of such a name.
+pub const fn backend_of(transaction: pg_sys::VirtualTransactionId) -> c_int {
+    transaction.backendId
+}
+
+/// The lists of what a MERGE does with a table.
+///
+/// # Safety
+/// The table is one of a statement that runs.
+pub unsafe fn merge_actions(info: *const pg_sys::ResultRelInfo) -> Vec<*mut pg_sys::List> {
+    // SAFETY: the caller's promise.
+    unsafe { vec![(*info).ri_matchedMergeAction, (*info).ri_notMatchedMergeAction] }
+}
+
 /// The number in the names of this process' temporary files.
 pub fn number_of_temporary_files() -> c_int {
     // SAFETY: a variable of this process.

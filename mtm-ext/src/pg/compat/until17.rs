@@ -109,6 +109,15 @@ pub unsafe fn conflicting_row(
     (!free).then_some(found)
 }
 
+/// For each table of an UPDATE that runs, the list of the columns that it sets.
+///
+/// # Safety
+/// The state is live.
+pub unsafe fn updated_columns(state: *const pg_sys::ModifyTableState) -> *mut pg_sys::List {
+    // SAFETY: the caller's promise.
+    unsafe { (*(*state).ps.plan.cast::<pg_sys::ModifyTable>()).updateColnosLists }
+}
+
 /// Which operator of an index column's family says that two values are equal.
 ///
 /// # Safety

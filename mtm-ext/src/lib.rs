@@ -48,6 +48,8 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     ended: hook::commit::ended,
     locks_rows: hook::row_locks::are_on,
     lock_row: hook::row_locks::lock,
+    begin_gates: hook::row_locks::begin_gates,
+    enter_table: hook::row_locks::enter,
     rows_locked: hook::row_locks::count,
     free_rows: hook::row_locks::release,
     rows_waited_for: hook::row_locks::are_waited_for,

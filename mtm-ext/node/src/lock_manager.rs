@@ -10,12 +10,18 @@
 //! lately (the Roucairol-Carvalho variant, with modes). So a table that one node writes costs that node no message, and one
 //! that foreign keys only refer to costs nobody any.
 //!
+//! As in PostgreSQL, a lock that goes with those of a row's holders passes who waits for them. That one asks again with a
+//! new ticket, so that the order of tickets stays the only one.
+//!
 //! Everything lies in shared memory of a fixed size: one [`Place`] for each process.
 
+mod gates;
 mod message;
 
+pub use gates::{Locker, Use, table_bit};
 pub use message::LockMessage;
 
+use gates::{GATES, Gate, OF_GATES, Part};
 use mtm_core::{Instant, NodeId, NodeSet};
 
 /// A row, by hashes that are the same on all nodes.
@@ -25,6 +31,20 @@ pub struct Row {
     pub table: u64,
     /// Of the values by which the row is known, or of others that no second row may have.
     pub key: u64,
+}
+
+impl Row {
+    /// What those have or want who lock a whole table with this name.
+    #[must_use]
+    pub const fn whole(table: u64) -> Self {
+        Self { table, key: 0 }
+    }
+
+    /// Whether it stands for a table.
+    #[must_use]
+    pub const fn is_whole(self) -> bool {
+        self.key == 0
+    }
 }
 
 /// How a row is locked, as PostgreSQL's four ways. Numbered as those in the log.
@@ -202,7 +222,28 @@ struct Wanted {
     asked: NodeSet,
     /// Who has said that one of its transactions is in the way.
     busy: NodeSet,
+    /// The strongest way in which one of these has the row, and does not only wait for it.
+    behind: Option<Strength>,
     searches: Searches,
+    /// Who took part in the cluster.
+    others: NodeSet,
+    /// The gate before which it stands, if it is no row that it wants.
+    gate: Option<(Ticket, Use)>,
+}
+
+impl Wanted {
+    const fn new(request: Request, missing: NodeSet, others: NodeSet) -> Self {
+        let (asked, busy, searches) = (NodeSet::EMPTY, NodeSet::EMPTY, Searches::NONE);
+        Self { request, missing, asked, busy, behind: None, searches, others, gate: None }
+    }
+
+    /// Whether another request need not wait for this one, since it goes with the locks that this one waits for.
+    /// Locks of tables stand in line.
+    fn is_passed_by(&self, other: &Request) -> bool {
+        self.request.comes_before(other)
+            && !other.row.is_whole()
+            && self.behind.is_some_and(|held| !held.excludes(other.strength))
+    }
 }
 
 /// One process and its transaction.
@@ -211,11 +252,12 @@ pub struct Place {
     /// How many rows it has locked.
     count: u32,
     wanted: Option<Wanted>,
+    gates: Part,
 }
 
 impl Place {
     /// No locks.
-    pub const FREE: Self = Self { count: 0, wanted: None };
+    pub const FREE: Self = Self { count: 0, wanted: None, gates: Part::NONE };
 
     const fn is_full(&self) -> bool {
         self.count as usize == MOST_ROWS
@@ -258,6 +300,9 @@ pub struct Shared {
     tables: [Table; TABLES],
     waiting: [Option<Waiting>; MOST_WAITING],
     n_waiting: u32,
+    gates: [Option<Gate>; GATES],
+    /// See [`LockManager::gated`].
+    gated: u64,
 }
 
 impl Shared {
@@ -267,6 +312,8 @@ impl Shared {
         tables: [Table::new(0); TABLES],
         waiting: [None; MOST_WAITING],
         n_waiting: 0,
+        gates: [None; GATES],
+        gated: 0,
     };
 
     /// What is known of a table. Another one may have taken its place: then its rows are asked for again.
@@ -317,6 +364,11 @@ pub struct LockManager<'a> {
 impl LockManager<'_> {
     fn locks_of(&self, at: usize) -> &[Lock] {
         &self.locks[at * MOST_ROWS..][..self.places[at].count as usize]
+    }
+
+    fn ticket(&mut self, at: usize) -> Ticket {
+        self.shared.clock += 1;
+        Ticket { clock: self.shared.clock, node: self.me, place: at as u32 }
     }
 
     fn take(&mut self, at: usize, row: Row, strength: Strength) {
@@ -382,17 +434,8 @@ impl LockManager<'_> {
             self.take(at, row, strength);
             return Wish::Has;
         }
-        self.shared.clock += 1;
-        let ticket = Ticket { clock: self.shared.clock, node: self.me, place: at as u32 };
-        let request = Request { ticket, row, strength, has };
-        let wanted = Wanted {
-            request,
-            missing,
-            asked: NodeSet::EMPTY,
-            busy: NodeSet::EMPTY,
-            searches: Searches::NONE,
-        };
-        self.places[at].wanted = Some(wanted);
+        let request = Request { ticket: self.ticket(at), row, strength, has };
+        self.places[at].wanted = Some(Wanted::new(request, missing, others));
         Wish::Asks(request, missing)
     }
 
@@ -402,20 +445,24 @@ impl LockManager<'_> {
         let Some(wanted) = &mut place.wanted else { return Standing::Has };
         wanted.missing = wanted.missing.intersection(others);
         let (missing, busy) = (wanted.missing, wanted.busy.intersection(wanted.missing));
-        if missing.is_empty() {
-            let Request { row, strength, .. } = wanted.request;
-            place.wanted = None;
-            self.take(at, row, strength);
-            return Standing::Has;
+        if !missing.is_empty() && !wanted.searches.deadlock {
+            return Standing::Waits(missing, busy);
         }
-        if wanted.searches.deadlock {
-            place.wanted = None;
-            return Standing::Deadlock;
+        let Wanted { request, gate, behind, .. } = *wanted;
+        place.wanted = None;
+        match gate {
+            None if missing.is_empty() => self.take(at, request.row, request.strength),
+            Some((gate, _)) if missing.is_empty() => self.open(gate),
+            // PostgreSQL ends such a circle by another order of those who wait. A reader does no harm in any case.
+            Some((gate, wish)) if behind.is_none() || wish.mode == 1 => {
+                self.let_through(at, wish.transaction, gate);
+            }
+            _ => return Standing::Deadlock,
         }
-        Standing::Waits(missing, busy)
+        Standing::Has
     }
 
-    /// What this process waits for.
+    /// What this process waits for. It changes when another one passes.
     pub fn request(&self, at: usize) -> Option<Request> {
         Some(self.places.get(at)?.wanted?.request)
     }
@@ -427,10 +474,22 @@ impl LockManager<'_> {
 
     /// The transaction of this process has ended, or a part of it was rolled back before which it had
     /// `keeps` locks. It waits for nothing. `answer` sends what others have waited for.
-    pub fn release(&mut self, at: usize, keeps: u32, answer: impl FnMut(NodeId, LockMessage)) {
+    pub fn release(&mut self, at: usize, keeps: u32, mut answer: impl FnMut(NodeId, LockMessage)) {
+        let told = self.places[at].gates.told;
+        if !told.is_empty() {
+            let freed = self.locks_of(at).iter().skip(keeps as usize);
+            for lock in freed.filter(|lock| lock.row.table == OF_GATES) {
+                let gate = Ticket { clock: lock.row.key, node: self.me, place: at as u32 };
+                told.iter().for_each(|node| answer(node, LockMessage::Open(gate)));
+            }
+        }
         let place = &mut self.places[at];
         place.wanted = None;
         place.count = place.count.min(keeps);
+        place.gates.stop();
+        if keeps == 0 {
+            place.gates.told = NodeSet::EMPTY;
+        }
         if self.shared.n_waiting > 0 {
             self.answer_waiting(answer);
         }
@@ -454,14 +513,45 @@ impl LockManager<'_> {
         self.in_the_way_of(request).next().is_some()
     }
 
-    /// Another node asks for a row. `send` is for that node.
-    pub fn asked(&mut self, request: Request, now: Instant, mut send: impl FnMut(LockMessage)) {
+    /// The strongest way in which a transaction has the row that is in the way of this request.
+    fn held(&self, request: &Request) -> Option<Strength> {
+        let has = |at: &usize| !self.places[*at].gates.is_still_waiting(request.row);
+        let locks = (0..self.places.len()).filter(has).flat_map(|at| self.locks_of(at));
+        locks.filter(|lock| request.meets(lock.row, lock.strength)).map(|lock| lock.strength).max()
+    }
+
+    /// Gives new tickets to those whom this request passes, in their order. Returns their places.
+    fn let_pass(&mut self, request: &Request) -> Vec<usize> {
+        let waiting = self.places.iter().filter_map(|place| place.wanted.as_ref());
+        let mut passed: Vec<Wanted> =
+            waiting.filter(|wanted| wanted.is_passed_by(request)).copied().collect();
+        passed.sort_unstable_by_key(|wanted| wanted.request.ticket);
+        let renew = |Wanted { request, others, .. }| {
+            let at = request.ticket.place as usize;
+            let request = Request { ticket: self.ticket(at), ..request };
+            let free = self.shared.table(request.row.table).free[request.strength as usize];
+            let missing = others.difference(free).without(self.me);
+            self.places[at].wanted = Some(Wanted::new(request, missing, others));
+            at
+        };
+        passed.into_iter().map(renew).collect()
+    }
+
+    /// Another node asks for a row. `send` is for that node. Returns the processes that it passes: they have a new
+    /// [`Self::request`], and are to be woken to ask for it.
+    pub fn asked(
+        &mut self,
+        request: Request,
+        now: Instant,
+        mut send: impl FnMut(LockMessage),
+    ) -> Vec<usize> {
         let (ticket, row) = (request.ticket, request.row);
         self.shared.clock = self.shared.clock.max(ticket.clock);
         self.shared.table(row.table).taken_by(ticket.node, request.strength);
+        let passed = self.let_pass(&request);
         if self.is_taken(&request) {
             self.remember(request, now);
-            send(LockMessage::Busy(ticket));
+            send(LockMessage::Busy(ticket, self.held(&request)));
         } else {
             let table = self.spare(row.table, now);
             if let Some(strength) = table {
@@ -479,6 +569,7 @@ impl LockManager<'_> {
                 send(LockMessage::Ask(mine));
             }
         }
+        passed
     }
 
     fn remember(&mut self, request: Request, now: Instant) {
@@ -513,13 +604,16 @@ impl LockManager<'_> {
 
     /// An answer has come. Returns the process to be woken.
     pub fn answered(&mut self, from: NodeId, answer: &LockMessage) -> Option<usize> {
-        let (LockMessage::Granted { ticket, .. } | LockMessage::Busy(ticket)) = *answer else {
+        let (LockMessage::Granted { ticket, .. } | LockMessage::Busy(ticket, _)) = *answer else {
             return None;
         };
         let at = ticket.place as usize;
         let wanted = self.places.get_mut(at)?.wanted.as_mut()?;
         if ticket != wanted.request.ticket {
             return None;
+        }
+        if let LockMessage::Busy(_, held) = *answer {
+            wanted.behind = wanted.behind.max(held);
         }
         let LockMessage::Granted { table, .. } = *answer else {
             return wanted.busy.insert(from).then_some(at);
@@ -567,9 +661,8 @@ impl LockManager<'_> {
 
     /// A search has come to the process at `at`, for which the searcher waits in the end.
     pub fn found(&mut self, at: usize, search: Search) -> Found {
-        let Some(wanted) = self.places.get_mut(at).and_then(|place| place.wanted.as_mut()) else {
-            return Found::NoWait;
-        };
+        let Some(place) = self.places.get_mut(at) else { return Found::NoWait };
+        let Some(wanted) = &mut place.wanted else { return place.gates.found(search) };
         match wanted.searches.pass(wanted.request.ticket, search) {
             Passed::Deadlock => Found::Deadlock,
             Passed::Enough => Found::Enough,

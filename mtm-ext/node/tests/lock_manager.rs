@@ -55,6 +55,8 @@ struct World {
     /// How many of a hundred locks are those of foreign keys, whatever else is drawn.
     refers: u64,
     deadlocks: u32,
+    /// How often one who waited was passed.
+    passed: u32,
     sent: u32,
 }
 
@@ -86,6 +88,7 @@ impl World {
             lossy,
             refers: 0,
             deadlocks: 0,
+            passed: 0,
             sent: 0,
         }
     }
@@ -138,12 +141,18 @@ impl World {
         match message {
             LockMessage::Ask(request) => {
                 let mut answers = vec![];
-                self.manager(to).asked(request, now, |answer| answers.push(answer));
+                let passed = self.manager(to).asked(request, now, |answer| answers.push(answer));
                 for answer in answers {
                     self.send(to, NodeSet::only(from), answer);
                 }
+                for at in passed {
+                    self.passed += 1;
+                    if let Doing::Waits { ask, .. } = &mut self.nodes[to].clients[at].doing {
+                        *ask = self.now;
+                    }
+                }
             }
-            LockMessage::Granted { .. } | LockMessage::Busy(_) => {
+            LockMessage::Granted { .. } | LockMessage::Busy(..) => {
                 let _ = self.manager(to).answered(from, &message);
             }
             LockMessage::Chase(search, request) => {
@@ -157,7 +166,7 @@ impl World {
                     }
                 }
             }
-            LockMessage::ChaseApply(..) | LockMessage::ChaseSteps(_) => {}
+            _ => panic!("nobody commits or locks tables here: {message:?}"),
         }
     }
 
@@ -278,7 +287,7 @@ impl World {
     fn draw(&mut self) -> (Row, Strength) {
         // Stronger locks that are rare still have to meet others.
         let keys = if self.refers > 0 { 2 } else { 16 };
-        let row = Row { table: self.rng.below(2), key: self.rng.below(keys) };
+        let row = Row { table: self.rng.below(2), key: 1 + self.rng.below(keys) };
         if self.rng.below(100) < self.refers {
             return (row, Strength::KeyShare);
         }
@@ -345,10 +354,41 @@ fn no_row_is_locked_on_two_nodes_and_nobody_waits_for_ever() {
 /// Rights to tables come and go all the time then.
 #[test]
 fn nor_where_most_locks_are_those_of_foreign_keys() {
+    let mut passed = 0;
     for seed in 0..200 {
         let mut world = World::new(seed, 2 + seed as usize % 3, 30, seed % 2 == 1);
         world.refers = [80, 95, 99][seed as usize / 6 % 3];
         world.run();
+        passed += world.passed;
+    }
+    assert!(passed > 100, "who waited was passed only {passed} times");
+}
+
+#[test]
+fn who_goes_with_the_holder_of_a_row_passes_who_waits_for_him() {
+    use Strength::{KeyShare, NoKeyUpdate, Share, Update};
+    let row = Row { table: 7, key: 1 };
+    for (row, held, comes, passes) in [
+        (row, KeyShare, KeyShare, true),
+        (row, Share, Share, true),
+        (row, NoKeyUpdate, KeyShare, true),
+        (row, NoKeyUpdate, Share, false),
+        (Row::whole(7), Share, Share, false),
+    ] {
+        let mut world = World::new(1, 3, 1, false);
+        let (alive, now) = (world.alive, Instant(world.now));
+        let mut gets = |node: usize, strength| {
+            if let Wish::Asks(request, others) =
+                world.manager(node).want(0, row, strength, alive, now)
+            {
+                for other in others {
+                    let answer = world.answer(other.index(), request);
+                    let _ = world.manager(node).answered(other, &answer);
+                }
+            }
+            world.manager(node).look(0, alive) == Standing::Has
+        };
+        assert_eq!([gets(0, held), gets(1, Update), gets(2, comes)], [true, false, passes]);
     }
 }
 

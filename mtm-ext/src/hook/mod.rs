@@ -16,6 +16,7 @@ pub fn init() {
     crate::transaction::foreign_data::init();
     crate::locks::for_update::init();
     crate::transaction::statement_hooks::init();
+    crate::locks::table_wait::init();
 }
 
 /// Executes a captured statement of another node.

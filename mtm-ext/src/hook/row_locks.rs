@@ -1,18 +1,22 @@
-//! Asks other nodes for rows that this session is about to change or lock, and waits for them; answers
-//! when they ask. The rules are those of [`mtm_node::lock_manager`].
+//! Asks other nodes for rows that this session is about to change or lock, and waits for them and for tables that
+//! they have locked; answers when they ask. The rules are those of [`mtm_node::lock_manager`].
 
 use crate::pg::callbacks::{Got, Policy};
 use crate::pg::shmem::{self, Note};
 use crate::pg::{lockwait, proc, session, timeouts};
+use crate::transaction::statement_hooks;
 use crate::{dmq, guc, report};
 use core::cell::{Cell, RefCell};
 use mtm_core::{Instant, NodeId, NodeSet};
 use mtm_node::lock_manager::{
-    ASK_AGAIN_US, Found, LockMessage, Request, Row, Search, Standing, Strength, Wish,
+    ASK_AGAIN_US, Found, LockMessage, Request, Row, Search, Standing, Strength, Ticket, Use, Wish,
 };
 use mtm_node::protocol::Protocol;
 use mtm_node::wire::Wire;
 use pgrx::PgSqlErrorCode;
+
+/// How often who stands before a gate looks whether it is in somebody's way, in microseconds.
+const LOOK_US: u64 = 50_000;
 
 thread_local! {
     /// Whether this session's transaction has locked rows, or waits for one.
@@ -35,9 +39,37 @@ pub fn lock(row: Row, strength: Strength, policy: Policy) -> Got {
         Wish::TooMany => Got::Enough,
         Wish::Asks(request, nodes) => {
             send(nodes.intersection(shmem::other_members()), LockMessage::Ask(request));
-            Wait::new(request, policy).run(me)
+            let mut wait = Wait::new(request, policy);
+            if row.is_whole() && policy == Policy::Wait {
+                wait.overtake(me);
+            }
+            wait.run(me)
         }
     }
+}
+
+/// A LOCK TABLE of this session begins: the name of its gates on other nodes.
+pub fn begin_gates() -> Ticket {
+    let (me, others) = (proc::my_procno() as usize, shmem::other_members());
+    LOCKS.set(true);
+    shmem::row_locks(|locks| locks.begin_gates(me, others))
+}
+
+/// Waits until no LOCK TABLE of another node keeps this session from using a table.
+pub fn enter(wish: Use, policy: Policy) -> Got {
+    let me = proc::my_procno() as usize;
+    while let Some((gate, request)) = shmem::row_locks(|locks| locks.enter(me, wish)) {
+        LOCKS.set(true);
+        send(
+            NodeSet::only(gate.node).intersection(shmem::other_members()),
+            LockMessage::Ask(request),
+        );
+        let wait = Wait { gate: Some((gate, wish)), ..Wait::new(request, policy) };
+        if wait.run(me) == Got::Busy {
+            return Got::Busy;
+        }
+    }
+    Got::Row
 }
 
 struct Wait {
@@ -46,19 +78,46 @@ struct Wait {
     begun: Instant,
     ask: Instant,
     search: Instant,
+    /// The gate before which it stands, if it is no row that it waits for.
+    gate: Option<(Ticket, Use)>,
 }
 
 impl Wait {
     fn new(request: Request, policy: Policy) -> Self {
         let now = proc::now();
         let (ask, search) = (now.plus_us(ASK_AGAIN_US), now.plus_us(timeouts::deadlock_us()));
-        Self { request, policy, begun: now, ask, search }
+        Self { request, policy, begun: now, ask, search, gate: None }
+    }
+
+    /// It wants a table, while a LOCK TABLE may wait for this very transaction. As on one server it goes first, or
+    /// finds the deadlock at once.
+    fn overtake(&mut self, me: usize) {
+        let transaction = statement_hooks::transaction();
+        for locker in shmem::row_locks(|locks| locks.awaited_by(me, transaction)) {
+            match locker.steps_back {
+                true => send(NodeSet::only(locker.gate.node), LockMessage::StepBack(locker.gate)),
+                false => self.search = self.begun,
+            }
+        }
     }
 
     fn run(mut self, me: usize) -> Got {
         loop {
             let others = shmem::other_members();
-            let is_taken = match shmem::row_locks(|locks| locks.look(me, others)) {
+            // What the locker does to the table itself comes here with its COMMIT, and needs the lock that this
+            // statement has from the server. So that goes first, as if it had come before.
+            if let Some((gate, wish)) = self.gate
+                && lockwait::is_wanted(wish.table, wish.mode)
+            {
+                shmem::row_locks(|locks| locks.let_through(me, wish.transaction, gate));
+            }
+            let (standing, request) =
+                shmem::row_locks(|locks| (locks.look(me, others), locks.request(me)));
+            if let Some(request) = request.filter(|request| *request != self.request) {
+                // Somebody has passed it.
+                (self.request, self.ask) = (request, proc::now());
+            }
+            let is_taken = match standing {
                 Standing::Has => return Got::Asked,
                 Standing::Deadlock => raise_deadlock(),
                 Standing::Waits(missing, busy) => {
@@ -74,9 +133,12 @@ impl Wait {
             // It is for waits for somebody's lock, not for answers.
             let limit = timeouts::lock_us().filter(|_| is_taken).map(|us| self.begun.plus_us(us));
             if limit.is_some_and(|limit| limit <= now) {
-                raise_timeout("A transaction of another node has locked the row.");
+                let is_table = self.gate.is_some() || self.request.row.is_whole();
+                let what = if is_table { "table" } else { "row" };
+                raise_timeout(&format!("A transaction of another node has locked the {what}."));
             }
-            let next = [self.ask, self.search].into_iter().chain(limit).min().unwrap_or(self.ask);
+            let look = self.gate.map(|_| now.plus_us(LOOK_US));
+            let next = limit.into_iter().chain(look).fold(self.ask.min(self.search), Instant::min);
             proc::wait_for_lock(proc::Locked::Row, next.since(now));
             proc::check_interrupts();
         }
@@ -179,11 +241,13 @@ pub fn take(from: NodeId, message: LockMessage) {
         LockMessage::Ask(request) if request.ticket.node == from => {
             let mut answers = Vec::new();
             let now = proc::now();
-            shmem::row_locks(|locks| locks.asked(request, now, |answer| answers.push(answer)));
+            let passed =
+                shmem::row_locks(|locks| locks.asked(request, now, |answer| answers.push(answer)));
             answers.into_iter().for_each(|answer| send(NodeSet::only(from), answer));
+            passed.into_iter().for_each(|at| proc::wake(at as proc::ProcNo));
         }
         LockMessage::Ask(_) => {}
-        LockMessage::Granted { .. } | LockMessage::Busy(_) => {
+        LockMessage::Granted { .. } | LockMessage::Busy(..) => {
             if let Some(at) = shmem::row_locks(|locks| locks.answered(from, &message)) {
                 proc::wake(at as proc::ProcNo);
             }
@@ -197,6 +261,17 @@ pub fn take(from: NodeId, message: LockMessage) {
             let worker = shmem::node(|state| state.notes.get_mut(&gid).map(worker));
             let Some(worker) = worker.filter(|procno| *procno != proc::NO_PROC) else { return };
             follow(search, lockwait::blockers(worker).into_iter().map(|procno| procno as usize));
+        }
+        LockMessage::ChaseUsers(search, gate) => {
+            let Some(closer) = shmem::row_locks(|locks| locks.closer(gate)) else { return };
+            let blockers = lockwait::blockers(closer as proc::ProcNo);
+            follow(search, blockers.into_iter().map(|procno| procno as usize));
+        }
+        LockMessage::Open(gate) => shmem::row_locks(|locks| locks.open(gate)),
+        LockMessage::StepBack(gate) => {
+            if let Some(at) = shmem::row_locks(|locks| locks.asked_to_step_back(gate)) {
+                proc::wake(at as proc::ProcNo);
+            }
         }
         LockMessage::ChaseSteps(search) => {
             let blockers = lockwait::doing_steps().into_iter().flat_map(lockwait::blockers);

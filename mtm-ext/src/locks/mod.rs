@@ -1,6 +1,7 @@
-//! Row locks and advisory locks, where the server takes them. `hook` asks the other nodes for them.
+//! Locks of rows and tables, and advisory locks, where the server takes them. `hook` asks the other nodes for them.
 #![allow(unsafe_code, reason = "works on the server's own structures")]
 
 pub mod advisory;
 pub mod for_update;
 pub mod row_wait;
+pub mod table_wait;

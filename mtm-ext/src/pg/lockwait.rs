@@ -74,11 +74,69 @@ pub fn wait_for_users(table: Oid, mode: i32) {
     unsafe { pg_sys::WaitForLockers(tag_of(table), mode, false) };
 }
 
+/// A transaction that has a lock on a table.
+#[derive(Clone, Copy, Debug)]
+pub struct User(pg_sys::VirtualTransactionId);
+
+impl User {
+    /// Those whose locks conflict with `mode`, prepared transactions among them. Inside a transaction.
+    pub fn all_of(table: Oid, mode: i32) -> Vec<Self> {
+        let (tag, mut count) = (tag_of(table), 0);
+        // SAFETY: inside a transaction; the array has so many elements, and is freed here.
+        unsafe {
+            let all = pg_sys::GetLockConflicts(&raw const tag, mode, &raw mut count);
+            let users = (0..count as usize).map(|at| Self(*all.add(at))).collect();
+            pg_sys::pfree(all.cast());
+            users
+        }
+    }
+
+    /// The slot of its process, and its number there; `None` if it is prepared or has ended.
+    pub fn process(self) -> Option<(ProcNo, u32)> {
+        let name = (compat::backend_of(self.0), self.0.localTransactionId);
+        // SAFETY: the process array lives as long as the server; numbers are read at once.
+        let at = unsafe {
+            let header = pg_sys::ProcGlobal;
+            (0..(*header).allProcCount as usize)
+                .find(|at| compat::virtual_transaction((*header).allProcs.add(*at)) == name)
+        };
+        Some((at? as ProcNo, name.1))
+    }
+
+    /// Whether it has ended. Inside a transaction, as [`wait_for_users`].
+    pub fn has_ended(self, wait: bool) -> bool {
+        shmem::node(|state| state.mine().outwaits = proc::my_pid());
+        // SAFETY: inside a transaction.
+        unsafe { pg_sys::VirtualXactLock(self.0, wait) }
+    }
+}
+
+/// Whether some process waits for a lock on the table that conflicts with `mode`. Read without a lock: a hint.
+pub fn is_wanted(table: u32, mode: u8) -> bool {
+    let wanted = tag_of(Oid::from(table));
+    let name = |tag: pg_sys::LOCKTAG| (tag.locktag_type, tag.locktag_field1, tag.locktag_field2);
+    // SAFETY: as in `is_outwaited`.
+    unsafe {
+        let header = pg_sys::ProcGlobal;
+        (0..(*header).allProcCount as usize).any(|i| {
+            let process = (*header).allProcs.add(i);
+            let lock = (&raw const (*process).waitLock).read_volatile();
+            let how = (&raw const (*process).waitLockMode).read_volatile();
+            !lock.is_null()
+                && name((&raw const (*lock).tag).read_volatile()) == name(wanted)
+                && conflicts_of(how) & 1 << mode != 0
+        })
+    }
+}
+
+/// Whether this process' transaction has this very lock on the table.
+pub fn holds(table: Oid, mode: i32) -> bool {
+    compat::holds_lock(&tag_of(table), mode)
+}
+
 /// Whether this process' transaction has a lock on the table that keeps writers away.
 pub fn excludes_writers(table: Oid) -> bool {
-    let tag = tag_of(table);
-    (pg_sys::ShareLock..=pg_sys::AccessExclusiveLock)
-        .any(|mode| compat::holds_lock(&tag, mode.cast_signed()))
+    (pg_sys::ShareLock..=pg_sys::AccessExclusiveLock).any(|mode| holds(table, mode.cast_signed()))
 }
 
 fn tag_of(table: Oid) -> pg_sys::LOCKTAG {
@@ -261,7 +319,7 @@ fn direct_blockers(pid: i32) -> Vec<i32> {
 }
 
 /// PostgreSQL's table of conflicting lock modes, as a mask (`LockConflicts` in lock.c).
-const fn conflicts_of(mode: i32) -> i32 {
+pub const fn conflicts_of(mode: i32) -> i32 {
     match mode {
         1 => 1 << 8,
         2 => 1 << 7 | 1 << 8,

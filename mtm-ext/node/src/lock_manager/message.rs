@@ -17,24 +17,36 @@ pub enum LockMessage {
         /// in a way that excludes that.
         table: Option<Strength>,
     },
-    /// One is, and there will be another answer when it has ended.
-    Busy(Ticket),
+    /// One is, and there will be another answer when it has ended. With how it has the row, unless it only waits
+    /// for it.
+    Busy(Ticket, Option<Strength>),
     /// Who searches waits for whoever keeps this request waiting.
     Chase(Search, Request),
     /// It waits for whoever keeps the receiver from applying this transaction.
     ChaseApply(Search, Gid),
     /// It waits for whoever keeps the receiver from doing its part of a statement CONCURRENTLY.
     ChaseSteps(Search),
+    /// It waits for those who use the tables behind this gate.
+    ChaseUsers(Search, Ticket),
+    /// The locker with this gate has its tables no more.
+    Open(Ticket),
+    /// One of those whom the locker with this gate waits for wants to lock a table before it.
+    StepBack(Ticket),
 }
 
 impl Ticket {
-    pub(crate) fn encode(&self, w: &mut Writer<'_>) {
+    /// Appends its bytes.
+    pub fn encode(&self, w: &mut Writer<'_>) {
         w.u64(self.clock);
         w.u8(self.node.get());
         w.u32(self.place);
     }
 
-    pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    /// Reads one.
+    ///
+    /// # Errors
+    /// When the bytes are none.
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self { clock: r.u64()?, node: r.node()?, place: r.u32()? })
     }
 }
@@ -94,9 +106,10 @@ impl LockMessage {
                 ticket.encode(&mut w);
                 Strength::encode(*table, &mut w);
             }
-            Self::Busy(ticket) => {
+            Self::Busy(ticket, held) => {
                 w.u8(b'b');
                 ticket.encode(&mut w);
+                Strength::encode(*held, &mut w);
             }
             Self::Chase(search, request) => {
                 w.u8(b'c');
@@ -111,6 +124,19 @@ impl LockMessage {
             Self::ChaseSteps(search) => {
                 w.u8(b's');
                 search.encode(&mut w);
+            }
+            Self::ChaseUsers(search, gate) => {
+                w.u8(b'u');
+                search.encode(&mut w);
+                gate.encode(&mut w);
+            }
+            Self::Open(gate) => {
+                w.u8(b'o');
+                gate.encode(&mut w);
+            }
+            Self::StepBack(gate) => {
+                w.u8(b'y');
+                gate.encode(&mut w);
             }
         }
     }
@@ -127,10 +153,13 @@ impl LockMessage {
             b'g' => {
                 Self::Granted { ticket: Ticket::decode(&mut r)?, table: Strength::decode(&mut r)? }
             }
-            b'b' => Self::Busy(Ticket::decode(&mut r)?),
+            b'b' => Self::Busy(Ticket::decode(&mut r)?, Strength::decode(&mut r)?),
             b'c' => Self::Chase(Search::decode(&mut r)?, Request::decode(&mut r)?),
             b'v' => Self::ChaseApply(Search::decode(&mut r)?, Gid::decode(&mut r)?),
             b's' => Self::ChaseSteps(Search::decode(&mut r)?),
+            b'u' => Self::ChaseUsers(Search::decode(&mut r)?, Ticket::decode(&mut r)?),
+            b'o' => Self::Open(Ticket::decode(&mut r)?),
+            b'y' => Self::StepBack(Ticket::decode(&mut r)?),
             _ => return Err(unknown),
         };
         r.finish()?;

@@ -16,12 +16,12 @@ pub(super) use objects::{lock_enums_of, lock_shared};
 pub(crate) use on_peer::await_users;
 
 use crate::pg::callbacks::callbacks;
-use crate::pg::parse::bytes;
+use crate::pg::parse::{bytes, tag};
 use crate::pg::{lockwait, proc, session, shmem, timeouts};
 use core::cell::RefCell;
 use mtm_core::{Instant, NodeId};
 use mtm_node::protocol::Protocol;
-use pgrx::pg_sys::{self, Oid};
+use pgrx::pg_sys::{self, NodeTag, Oid};
 use pgrx::{PgSqlErrorCode, ereport};
 use sessions::Sessions;
 use table_names::Place;
@@ -47,9 +47,9 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
     }
     // SAFETY: the caller's promise.
     let tables = unsafe { tables::Tables::of(stmt) }.0;
-    // SAFETY: the caller's promise.
-    if !unsafe { lock_table::lock(stmt, &tables) } {
-        return;
+    // SAFETY: read as what its tag says.
+    if let Some(lock) = unsafe { (tag(stmt) == NodeTag::T_LockStmt).then(|| &*stmt.cast()) } {
+        return lock_table::lock(lock, &tables);
     }
     // Writers of other nodes wait for this transaction already where it has such a lock.
     let places: Vec<Place> = tables
@@ -60,14 +60,15 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
     if places.is_empty() {
         return;
     }
-    let payload = table_names::encode(&places);
+    let payload = table_names::encode(&places, None);
     let start = proc::now();
+    let is_waited_for = || lockwait::is_waited_for() || (callbacks().rows_waited_for)();
     // After an ERROR the connections close, and their sessions end.
     let mut sessions = SESSIONS.take();
     for _ in 0..ROUNDS {
         let begun = proc::now();
         sessions.begin(shmem::other_members(), &payload);
-        if !wait(&mut sessions, start) {
+        if !wait(&mut sessions, start, is_waited_for, || false) {
             return;
         }
         if proc::now().since(begun) < SHORT_US {
@@ -111,14 +112,23 @@ fn place(table: Oid, mode: i32) -> Place {
     Place { schema, name, mode: mode as u8 }
 }
 
-/// `false` if there is no point in waiting any longer: then the rules for conflicts decide.
-fn wait(sessions: &mut Sessions, start: Instant) -> bool {
+/// `false` if there is no point in waiting any longer: then the rules for conflicts decide. Also if it
+/// `is_to_stop`.
+fn wait(
+    sessions: &mut Sessions,
+    start: Instant,
+    is_waited_for: impl Fn() -> bool,
+    is_to_stop: impl Fn() -> bool,
+) -> bool {
     let mut next_look = proc::now().plus_us(timeouts::deadlock_us());
     while let Some((node, interest)) = sessions.next(shmem::other_members()) {
         let now = proc::now();
         let left = timeouts::lock_us().map(|limit| limit.saturating_sub(now.since(start)));
         if left == Some(0) {
             expire(node);
+        }
+        if is_to_stop() {
+            return false;
         }
         // On the wrong side of a broken network nobody can be waited for.
         if !shmem::node(|state| state.node().is_some_and(|node| node.serves())) {
@@ -127,7 +137,7 @@ fn wait(sessions: &mut Sessions, start: Instant) -> bool {
         // Whom this transaction waits for may wait for what it holds from earlier statements. No server
         // sees that circle whole, but each such one has somebody here who waits for this process.
         if now >= next_look {
-            if lockwait::is_waited_for() || (callbacks().rows_waited_for)() {
+            if is_waited_for() {
                 return false;
             }
             next_look = now.plus_us(timeouts::deadlock_us());

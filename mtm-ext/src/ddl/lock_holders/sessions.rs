@@ -29,7 +29,10 @@ struct Session {
 
 /// They stay for the next statement.
 #[derive(Default)]
-pub(super) struct Sessions(Vec<Session>);
+pub(super) struct Sessions {
+    all: Vec<Session>,
+    were_refused: bool,
+}
 
 impl Sessions {
     /// Every member begins to wait. For those that cannot be reached the rules for conflicts have to do.
@@ -39,15 +42,15 @@ impl Sessions {
             let _ = write!(call, "{byte:02x}");
         }
         call.push_str("', 'hex'))");
-        self.0.retain(|session| proc::now().since(session.used) < IDLE_US);
+        self.all.retain(|session| proc::now().since(session.used) < IDLE_US);
         for node in members.iter() {
-            if !self.0.iter().any(|session| session.node == node)
+            if !self.all.iter().any(|session| session.node == node)
                 && let Ok(conn) = connect(node)
             {
-                self.0.push(Session { node, conn, waits: false, used: proc::now() });
+                self.all.push(Session { node, conn, waits: false, used: proc::now() });
             }
         }
-        self.0.retain_mut(|session| {
+        self.all.retain_mut(|session| {
             session.used = proc::now();
             session.waits = true;
             session.conn.send(&call).is_ok()
@@ -57,9 +60,20 @@ impl Sessions {
     /// The next one that still waits. Who was left out, or has gone, is not asked any more: its users have
     /// gone with it.
     pub(super) fn next(&mut self, members: NodeSet) -> Option<(NodeId, Interest)> {
-        self.0.retain_mut(|session| members.contains(session.node) && session.look().is_ok());
-        let waits = self.0.iter().find(|session| session.waits)?;
+        self.all.retain(|session| members.contains(session.node));
+        self.all.retain_mut(|session| {
+            let looked = session.look();
+            self.were_refused |=
+                matches!(&looked, Err(ConnError::Server { sqlstate, .. }) if sqlstate == "55P03");
+            looked.is_ok()
+        });
+        let waits = self.all.iter().find(|session| session.waits)?;
         Some((waits.node, Interest { fd: waits.conn.fd(), read: true, write: false }))
+    }
+
+    /// Whether one of them has found users that it was not to wait for.
+    pub(super) const fn were_refused(&self) -> bool {
+        self.were_refused
     }
 }
 

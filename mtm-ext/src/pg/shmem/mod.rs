@@ -165,7 +165,12 @@ pub fn row_locks<R>(body: impl FnOnce(&mut LockManager<'_>) -> R) -> R {
                 locks: core::slice::from_raw_parts_mut(shared.row_locks, n * MOST_ROWS),
             }
         };
-        body(&mut locks)
+        let before = locks.gated();
+        let result = body(&mut locks);
+        if locks.gated() != before {
+            header().gated.store(locks.gated(), core::sync::atomic::Ordering::Release);
+        }
+        result
     })
 }
 

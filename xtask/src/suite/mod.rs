@@ -103,11 +103,13 @@ mod statement_retries;
 mod stream;
 mod stream_order;
 mod stream_reader;
+mod table_locks;
 mod tables;
 mod tripwire;
 mod twophase;
 mod unlogged;
 mod upgrade;
+mod value_waits;
 mod waits;
 
 use crate::artefacts::Profile;
@@ -192,6 +194,8 @@ const GROUPS: &[&[Check]] = &[
     conflicts::CHECKS,
     row_locks::CHECKS,
     row_waits::CHECKS,
+    value_waits::CHECKS,
+    table_locks::CHECKS,
     advisory::CHECKS,
     fresh_reads::CHECKS,
     waits::CHECKS,

@@ -226,7 +226,7 @@ fn prepared_while_undecided(a: &Arena) -> Result<()> {
     let mut ears = Ears::open(a, "n_waits")?;
     // The second one gives up.
     for (id, timeout) in [(1, "60s"), (2, "5s")] {
-        let holder = a.on(3)?;
+        let holder = a.by_votes(3)?;
         holder.run("BEGIN; LOCK TABLE n_waits IN SHARE MODE")?;
         let writes = || {
             let session = a.on(1)?.patience(Duration::from_secs(60));

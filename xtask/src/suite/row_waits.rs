@@ -32,12 +32,14 @@ checks!("row_waits":
     lock_table_keeps_all_others_out,
     merge_locks_what_it_changes,
     foreign_keys_wait_on_both_sides,
+    shared_locks_pass_who_waits,
     rows_without_a_key,
+    rows_with_a_unique_index_only,
     keys_of_enums,
     a_value_that_is_reached_on_many_ways,
 );
 
-fn table(a: &Arena, name: &str) -> Result<()> {
+pub(super) fn table(a: &Arena, name: &str) -> Result<()> {
     a.run(
         1,
         &format!(
@@ -187,17 +189,16 @@ fn one_of_a_deadlock_gives_way(a: &Arena) -> Result<()> {
 }
 
 /// One waits for a row, and the other one's commit for a value that the first one has inserted: who gives a value
-/// with an UPDATE asks nobody for it.
+/// with COPY asks nobody for it.
 fn deadlock_through_a_commit(a: &Arena) -> Result<()> {
     table(a, "rw_through")?;
     let (one, two) = (a.on(1)?, a.on(2)?);
     two.run("BEGIN; UPDATE rw_through SET v = 2 WHERE id = 1")?;
     one.run("BEGIN; INSERT INTO rw_through VALUES (100, 1)")?;
     // One server has them wait for each other from here on.
-    let update = "UPDATE rw_through SET id = 100, v = 2 WHERE id = 2; COMMIT";
     let (x, y) = Arena::both(
         || one.run("UPDATE rw_through SET v = 1 WHERE id = 1; COMMIT"),
-        || two.run(update),
+        || two.copy_in("COPY rw_through FROM STDIN", "100\t2\n").and_then(|_| two.run("COMMIT")),
     );
     for error in [&x, &y].into_iter().filter_map(|outcome| outcome.as_ref().err()) {
         ensure!(["40P01", "40001"].contains(&error.state.as_str()), "{error}");
@@ -553,8 +554,44 @@ fn foreign_keys_wait_on_both_sides(a: &Arena) -> Result<()> {
     // What leaves the key alone goes on beside it.
     one.run("BEGIN; INSERT INTO rw_child(parent) VALUES (5)")?;
     two.run("UPDATE rw_parent SET v = 1 WHERE id = 5; INSERT INTO rw_child(parent) VALUES (5)")?;
+    two.run("SET lock_timeout = '10s'; UPDATE rw_parent SET id = 5, v = 2 WHERE id = 5")?;
     commit()?;
     a.expect("SELECT parent FROM rw_child ORDER BY 1", "1;2;5;5")
+}
+
+fn shared_locks_pass_who_waits(a: &Arena) -> Result<()> {
+    table(a, "rw_pass")?;
+    let (one, two, three) = (a.on(1)?, a.on(2)?, a.on(3)?);
+    for (id, how) in [(1, "SHARE"), (2, "KEY SHARE")] {
+        let lock = format!("BEGIN; SELECT FROM rw_pass WHERE id = {id} FOR {how}");
+        one.run(&lock)?;
+        while_waits(a, 2, &two, &format!("DELETE FROM rw_pass WHERE id = {id}"), || {
+            let passed = three.run(&format!("SET lock_timeout = '5s'; {lock}"));
+            one.run("COMMIT")?;
+            let left = three.one(&format!("SELECT count(*) FROM rw_pass WHERE id = {id}"));
+            three.run("COMMIT")?;
+            passed?;
+            ensure!(left? == "1", "a locked row was deleted");
+            Ok(())
+        })??;
+    }
+    a.expect("SELECT count(*) FROM rw_pass", "8")
+}
+
+/// A foreign key's lock stays with the row when another node changes its other columns.
+fn rows_with_a_unique_index_only(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE rw_unique(id int UNIQUE, v int); CREATE TABLE rw_refers(id int REFERENCES rw_unique(id));
+         INSERT INTO rw_unique VALUES (1, 0), (NULL, 1), (NULL, 2)",
+    )?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run("BEGIN; INSERT INTO rw_refers VALUES (1); DELETE FROM rw_unique WHERE v = 1")?;
+    two.run("SET lock_timeout = '10s'; BEGIN; UPDATE rw_unique SET v = 5 WHERE v <> 1")?;
+    let delete = "DELETE FROM rw_unique WHERE id = 1";
+    while_waits(a, 2, &two, delete, || Ok(one.run("ROLLBACK").map(drop)?))??;
+    two.run("COMMIT")?;
+    a.expect("SELECT v FROM rw_unique ORDER BY v", "1;5")
 }
 
 fn rows_without_a_key(a: &Arena) -> Result<()> {

@@ -425,6 +425,8 @@ fn make(nodes: &mut [Node]) -> Result<Vec<String>, Failure> {
     // Before the slots begin: no message of a user's may stand behind that.
     on_each(nodes, super::init_steps::PROTECT_LOG, |_| Vec::new())?;
     on_each(nodes, REFUSE_LOG_WRITERS, |_| Vec::new())?;
+    // Nor may redo come by one.
+    on_each(nodes, "CHECKPOINT", |_| Vec::new())?;
     let peers: Vec<usize> = nodes.iter().map(|node| node.id).collect();
     for node in nodes.iter_mut() {
         for peer in peers.iter().filter(|peer| **peer != node.id) {

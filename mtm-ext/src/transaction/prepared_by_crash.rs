@@ -202,7 +202,9 @@ unsafe extern "C-unwind" fn prepare_all() {
             continue;
         }
         // Those of a user's message: parts of a transaction come after it, and end with it.
-        let is_part = |child: &u32| child.wrapping_sub(xid).cast_signed() > 0 && !has_ended(*child);
+        let (from, next) = (xid.wrapping_add(1), walscan::next_xid().short());
+        let is_part =
+            |child: &u32| child.wrapping_sub(from) < next.wrapping_sub(from) && !has_ended(*child);
         if shmem::header().database.load(Ordering::Relaxed) == 0
             && !kept.children.iter().all(is_part)
         {

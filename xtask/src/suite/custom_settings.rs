@@ -16,6 +16,7 @@ checks!("custom_settings":
     not_those_of_libraries,
     not_for_other_tables,
     for_who_was_away,
+    not_for_the_next_statement,
 );
 
 /// Makes a function that puts a setting before a number, `?` if there is no such setting.
@@ -233,4 +234,20 @@ fn for_who_was_away(a: &Arena) -> Result<()> {
     all_online(a)?;
     expect(a, "cs_away", "a11 a12 c13 ?14 a21 a22 c23 ?24")?;
     remove(a, "cs_away")
+}
+
+/// What a function with its owner's rights has set is not for the rows that its caller writes next.
+fn not_for_the_next_statement(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE FUNCTION cs_same(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1; END';
+         CREATE TABLE cs_vault (id int PRIMARY KEY); CREATE INDEX ON cs_vault (cs_same(id));
+         CREATE FUNCTION cs_put() RETURNS void SECURITY DEFINER LANGUAGE sql SET app.key = 'secret' AS 'INSERT INTO cs_vault VALUES (1)';
+         CREATE FUNCTION cs_peek() RETURNS bool LANGUAGE plpgsql AS
+           $$ BEGIN IF current_setting('app.key', true) <> '' THEN RAISE 'it is seen'; END IF; RETURN true; END $$;
+         CREATE DOMAIN cs_peeking AS int CHECK (cs_peek());
+         CREATE TABLE cs_mine (id int PRIMARY KEY); CREATE INDEX ON cs_mine ((id::cs_peeking))",
+    )?;
+    a.run(1, "SELECT cs_put(); INSERT INTO cs_mine VALUES (1)")?;
+    a.expect("TABLE cs_mine", "1")
 }

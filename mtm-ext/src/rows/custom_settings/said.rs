@@ -96,10 +96,13 @@ pub(super) fn end(key: usize) {
     let outer = said(|said| {
         let place = said.running.iter().rposition(|one| one.key == key)?;
         said.running.remove(place);
-        said.running.iter().rev().find_map(|one| one.writes_at)
+        Some(said.running.iter().rev().find_map(|one| one.writes_at))
     });
-    if let Some(at) = outer {
-        say(at);
+    match outer {
+        Some(Some(at)) => say(at),
+        // They may be those of a function with its owner's rights, and are not for what its caller writes next.
+        Some(None) => say_these(Vec::new()),
+        None => {}
     }
 }
 
@@ -123,7 +126,10 @@ fn level() -> i32 {
 fn say(level: i32) {
     // SAFETY: the server's settings.
     let now = compat::settings().into_iter().filter_map(|one| unsafe { custom(one, level) });
-    let now: Vec<Setting> = now.collect();
+    say_these(now.collect());
+}
+
+fn say_these(now: Vec<Setting>) {
     if said(|said| said.last.as_ref() != Some(&now)) {
         LogRecord::Ddl(&settings::encode(&now)).write();
         said(|said| (said.any, said.last) = (true, Some(now)));

@@ -28,7 +28,7 @@ enum Verb {
     Demo(crate::demo::Options),
     /// Start, stop and visit clusters.
     Cluster(ClusterLine),
-    /// Run the tests: unit, loom, sim, tla, cluster, move, torture, package, newest, pgsuite, isolation, containers, or all but the last three.
+    /// Run the tests: unit, loom, sim, tla, cluster, move, torture, package, newest, pgsuite, isolation, containers, applications, or all but the last four.
     Test(crate::layers::Options),
     /// Measure this cluster beside plain `PostgreSQL` and synchronous streaming.
     Bench(crate::bench::Options),

@@ -41,7 +41,9 @@ pub enum Layer {
     Isolation,
     /// Three containers that become a cluster, lose a volume and are updated; needs root.
     Containers,
-    /// All of them but pgsuite, isolation, move and containers.
+    /// Applications from `PyPI` and npm with an instance on each node, while one node is killed.
+    Applications,
+    /// All of them but pgsuite, isolation, move, containers and applications.
     All,
 }
 
@@ -67,7 +69,7 @@ pub struct Options {
     /// Which layer.
     #[arg(value_enum, default_value_t = Layer::All)]
     layer: Layer,
-    /// Only checks of the cluster or of containers whose name contains one of these; pgsuite, isolation: only these tests.
+    /// Only checks of the cluster or of containers whose name contains one of these; pgsuite, isolation, applications: only these.
     filter: Vec<String>,
     /// Leave the cluster's data behind.
     #[arg(long)]
@@ -91,8 +93,8 @@ pub struct Options {
     /// Print the names of the cluster checks and do nothing.
     #[arg(long)]
     list: bool,
-    /// Run the cluster checks that can be on one plain server: a test of the checks themselves.
-    #[arg(long, hide = true)]
+    /// cluster, applications: on one plain server, as a test of the checks themselves.
+    #[arg(long)]
     plain: bool,
     /// isolation: at most so many permutations of each spec.
     #[arg(long, value_name = "N")]
@@ -100,6 +102,9 @@ pub struct Options {
     /// containers: an image that podman has, in place of a new one.
     #[arg(long, value_name = "NAME")]
     image: Option<String>,
+    /// applications: how long each one runs.
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
+    minutes: u16,
     #[command(flatten)]
     pgsuite: crate::pgsuite::Arguments,
 }
@@ -298,22 +303,29 @@ fn run_layer(layer: Layer, options: &Options, logs: &Logs) -> Result<Option<Tall
         Layer::Isolation => {
             crate::isolation::run(&tests_of_postgres(options)?, options.permutations).map(Some)
         }
+        Layer::Applications => {
+            let plan = plan(options, options.filter.clone())?;
+            crate::applications::run(&plan, options.minutes).map(Some)
+        }
         Layer::Cluster | Layer::Move | Layer::All => {
             let moves = layer == Layer::Move && options.filter.is_empty();
             let filter = if moves { vec!["move::".to_owned()] } else { options.filter.clone() };
-            crate::suite::run(&Plan {
-                filter,
-                dir: options.dir.clone(),
-                keep: options.keep,
-                profile: Profile::choose(options.profile)?,
-                set: options.set.clone(),
-                plain: options.plain,
-                port: options.port,
-                clusters: clusters(options).into(),
-            })
-            .map(Some)
+            crate::suite::run(&plan(options, filter)?).map(Some)
         }
     }
+}
+
+fn plan(options: &Options, filter: Vec<String>) -> Result<Plan> {
+    Ok(Plan {
+        filter,
+        dir: options.dir.clone(),
+        keep: options.keep,
+        profile: Profile::choose(options.profile)?,
+        set: options.set.clone(),
+        plain: options.plain,
+        port: options.port,
+        clusters: clusters(options).into(),
+    })
 }
 
 fn tests_of_postgres(options: &Options) -> Result<crate::pgsuite::Plan> {

@@ -56,7 +56,7 @@ const FOR_MONITORING: &[(&str, &str)] = &[("prometheus", "/usr/bin/prometheus")]
 const FOR_PAGES: &[(&str, &str)] = &[("chromium", "/usr/bin/chromium")];
 
 /// Packages whose services would start by themselves.
-const SERVICES: &[&str] = &["haproxy", "pgbouncer", "prometheus"];
+const SERVICES: &[&str] = &["haproxy", "pgbouncer", "prometheus", "redis-server"];
 
 /// Who may say that packages start no services.
 const POLICY: &str = "/usr/sbin/policy-rc.d";
@@ -78,6 +78,16 @@ const FOR_CONTAINERS: &[(&str, &str)] = &[
     ("runc", "/usr/sbin/runc"),
     ("xz-utils", "/usr/bin/xz"),
     ("zstd", "/usr/bin/zstd"),
+];
+
+/// What installs and runs applications, and what they need beside a database.
+const FOR_APPLICATIONS: Needed = &[
+    ("nodejs", "/usr/bin/node"),
+    ("npm", "/usr/bin/npm"),
+    ("python3-venv", ""),
+    ("haproxy", "/usr/sbin/haproxy"),
+    ("redis-server", "/usr/bin/redis-server"),
+    ("util-linux", "/usr/bin/setpriv"),
 ];
 
 fn missing(needed: &[(&'static str, &'static str)]) -> Vec<&'static str> {
@@ -200,6 +210,14 @@ pub fn ensure_for_machines() -> Result<()> {
 /// As [`ensure`].
 pub fn ensure_for_containers() -> Result<()> {
     install(&[FOR_CONTAINERS, FOR_MACHINES].concat())
+}
+
+/// Makes sure that applications can be installed and run.
+///
+/// # Errors
+/// As [`ensure`].
+pub fn ensure_for_applications() -> Result<()> {
+    install(FOR_APPLICATIONS)
 }
 
 fn install(needed: &[(&'static str, &'static str)]) -> Result<()> {

@@ -1,0 +1,62 @@
+//! Airflow with three schedulers, which share the runs of DAGs by row locks and execute their tasks.
+
+use super::installed::Packages;
+use super::outage::{Outage, now};
+use super::stage::{INSTANCES, Stage};
+use super::trial::{Application, CATCHING_UP};
+use anyhow::{Result, ensure};
+use std::io::Write;
+use std::time::Duration;
+
+pub(super) const APPLICATION: Application = Application {
+    name: "airflow",
+    packages: Packages::Pip(include_str!("requirements.txt")),
+    start,
+    finish,
+};
+
+/// As in `dags.py`.
+const DAGS: [&str; 2] = ["first", "second"];
+const SECONDS_BETWEEN_RUNS: u64 = 20;
+
+fn start(stage: &mut Stage<'_>) -> Result<()> {
+    std::fs::create_dir_all(stage.dir.join("airflow/dags"))?;
+    stage.write("airflow/airflow.cfg", include_str!("airflow.cfg"))?;
+    stage.prepare("airflow", &["db", "migrate"])?;
+    stage.write("begin", &(now() / 1000).to_string())?;
+    stage.write("airflow/dags/dags.py", include_str!("dags.py"))?;
+    // Schedulers that find a new DAG at the same moment all insert it, with one server too.
+    stage.prepare("airflow", &["dags", "reserialize"])?;
+    for instance in INSTANCES {
+        let mut scheduler = stage.instance(instance, "airflow");
+        // Its server of logs would listen on all addresses.
+        scheduler.args(["scheduler", "--skip-serve-logs"]);
+        stage.processes.start_frail(instance, scheduler)?;
+    }
+    let missing = "SELECT greatest(3 - count(*), 0) FROM job WHERE job_type = 'SchedulerJob'";
+    stage.until_none("missing schedulers", Duration::from_secs(300), missing)
+}
+
+/// The schedule, not Airflow, says which runs there have to be.
+fn finish(stage: &mut Stage<'_>, outage: &Outage) -> Result<String> {
+    let begin: u64 = std::fs::read_to_string(stage.dir.join("begin"))?.parse()?;
+    let runs = (now() / 1000 - begin) / SECONDS_BETWEEN_RUNS;
+    let mut journal = std::fs::OpenOptions::new().append(true).open(stage.journal())?;
+    for (dag, run) in DAGS.iter().flat_map(|dag| (0..runs).map(move |run| (dag, run))) {
+        let line = format!("{} 0 asked {dag} {}\n", now(), begin + run * SECONDS_BETWEEN_RUNS);
+        journal.write_all(line.as_bytes())?;
+    }
+    let (all, end) = (runs * DAGS.len() as u64, begin + runs * SECONDS_BETWEEN_RUNS);
+    let unfinished = format!(
+        "SELECT {all} - count(*) FROM dag_run
+          WHERE state = 'success' AND execution_date < to_timestamp({end})"
+    );
+    stage.until_none("unfinished runs", CATCHING_UP, &unfinished)?;
+    let repeated = stage.ask(&format!(
+        "SELECT count(*) FROM task_instance t JOIN dag_run r USING (dag_id, run_id)
+          WHERE try_number > 1 AND NOT tstzrange(r.start_date, r.end_date) && {}",
+        outage.range()
+    ))?;
+    ensure!(repeated == "0", "{repeated} tasks were tried again, and not because of the kill");
+    Ok(format!("{all} runs of DAGs succeeded"))
+}

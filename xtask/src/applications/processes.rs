@@ -1,6 +1,7 @@
 //! The processes of an application: started, watched and ended.
 
 use super::outage::{KILLED, now};
+use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -14,6 +15,8 @@ use std::time::{Duration, Instant};
 
 /// A process that goes on dying shows nothing new.
 const MOST_DEATHS: usize = 10;
+/// For an orderly end.
+const ENDING: Duration = Duration::from_secs(10);
 
 /// A command whose process ends with this program, however that ends.
 pub(super) fn command(program: impl AsRef<OsStr>) -> Command {
@@ -115,7 +118,10 @@ impl Processes {
     }
 
     fn stop(&mut self) {
-        for mut process in self.all.drain(..).rev() {
+        // Airflow has children in groups of their own, which only it can end.
+        self.all.iter().for_each(|process| process.signal(Signal::SIGTERM));
+        for mut process in self.all.drain(..) {
+            let _ = until("it has ended", ENDING, || Ok(process.child.try_wait()?));
             process.signal(Signal::SIGKILL);
             let _ = process.child.wait();
         }

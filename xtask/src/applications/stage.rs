@@ -15,7 +15,7 @@ pub(super) const INSTANCES: [usize; 3] = [1, 2, 3];
 /// Applications are no superusers.
 pub(super) const ROLE: &str = "application";
 /// Large applications take minutes on a small machine.
-const STARTING: Duration = Duration::from_secs(600);
+pub(super) const STARTING: Duration = Duration::from_secs(600);
 
 pub(super) struct Stage<'a> {
     pub(super) cluster: &'a Cluster,

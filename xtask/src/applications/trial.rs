@@ -12,6 +12,8 @@ use crate::wait::step;
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
+/// For the answers to the load's last requests.
+const LAST_REQUESTS: Duration = Duration::from_secs(5);
 /// For work that is under way when the load ends.
 pub(super) const CATCHING_UP: Duration = Duration::from_secs(180);
 /// In a shorter run an instance may lose every race for work.
@@ -56,12 +58,14 @@ pub(super) fn run(
     step("load with all nodes", || stage.processes.watch(length * 2 / 5))?;
 
     stage.end_load()?;
+    stage.processes.watch(LAST_REQUESTS)?;
     let tables = step("the application's tables", || (application.finish)(stage, &outage));
     let nothing_lost = stage.until("all is done", CATCHING_UP, |stage| {
         Journal::read(&stage.journal())?.nothing_lost().map(Some)
     });
-    let nobody_dies = stage.processes.end();
+    // Before they are ended, which they may report as an error.
     let journal = Journal::read(&stage.journal())?;
+    let nobody_dies = stage.processes.end();
     print!("{}{}", journal.table(&outage), logged::table(cluster, &outage)?);
     let plainly = |result: Result<()>| result.map(|()| String::new());
     Ok(vec![

@@ -1,12 +1,12 @@
 //! Airflow with three schedulers, which share the runs of DAGs by row locks and execute their tasks.
 
 use super::installed::Packages;
+use super::journal::Journal;
 use super::outage::{Outage, now};
-use super::stage::{INSTANCES, Stage};
+use super::stage::{INSTANCES, STARTING, Stage};
 use super::trial::{Application, CATCHING_UP};
 use anyhow::{Result, ensure};
 use std::io::Write;
-use std::time::Duration;
 
 pub(super) const APPLICATION: Application = Application {
     name: "airflow",
@@ -20,9 +20,13 @@ const DAGS: [&str; 2] = ["first", "second"];
 const SECONDS_BETWEEN_RUNS: u64 = 20;
 
 fn start(stage: &mut Stage<'_>) -> Result<()> {
-    std::fs::create_dir_all(stage.dir.join("airflow/dags"))?;
+    for directory in ["airflow/dags", "airflow/config"] {
+        std::fs::create_dir_all(stage.dir.join(directory))?;
+    }
     stage.write("airflow/airflow.cfg", include_str!("airflow.cfg"))?;
     stage.prepare("airflow", &["db", "migrate"])?;
+    let settings = include_str!("airflow_local_settings.py");
+    stage.write("airflow/config/airflow_local_settings.py", settings)?;
     stage.write("begin", &(now() / 1000).to_string())?;
     stage.write("airflow/dags/dags.py", include_str!("dags.py"))?;
     // Schedulers that find a new DAG at the same moment all insert it, with one server too.
@@ -34,7 +38,10 @@ fn start(stage: &mut Stage<'_>) -> Result<()> {
         stage.processes.start_frail(instance, scheduler)?;
     }
     let missing = "SELECT greatest(3 - count(*), 0) FROM job WHERE job_type = 'SchedulerJob'";
-    stage.until_none("missing schedulers", Duration::from_secs(300), missing)
+    stage.until_none("missing schedulers", STARTING, missing)?;
+    stage.until("a task has run", STARTING, |stage| {
+        Ok((Journal::read(&stage.journal())?.count("done") > 0).then_some(()))
+    })
 }
 
 /// The schedule, not Airflow, says which runs there have to be.

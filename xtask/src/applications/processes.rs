@@ -27,12 +27,33 @@ pub(super) fn command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
+/// A process that ends when it loses its connection, with one ordinary server too.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Frail {
+    pub(super) instance: usize,
+    /// So many milliseconds it may take from that error to its end.
+    pub(super) lingers: u64,
+}
+
+/// The loss of a server.
+struct Loss {
+    window: RangeInclusive<u64>,
+    /// Whether it is that of all instances.
+    hits_all: bool,
+}
+
+impl Loss {
+    fn explains(&self, frail: Frail, end: u64) -> bool {
+        let is_in_time = (*self.window.start()..=self.window.end() + frail.lingers).contains(&end);
+        is_in_time && (self.hits_all || frail.instance == KILLED)
+    }
+}
+
 struct Process {
     name: String,
     command: Command,
     child: Child,
-    /// Its instance, if it ends when it loses its connection, on one ordinary server too.
-    frail: Option<usize>,
+    frail: Option<Frail>,
 }
 
 impl Process {
@@ -48,8 +69,7 @@ impl Process {
 pub(super) struct Processes {
     dir: PathBuf,
     all: Vec<Process>,
-    /// When a server is lost, and whether it is that of all instances.
-    loss: Option<(RangeInclusive<u64>, bool)>,
+    loss: Option<Loss>,
     excused: Vec<String>,
     deaths: Vec<String>,
 }
@@ -64,11 +84,11 @@ impl Processes {
     }
 
     /// The same for one that does not survive the loss of its server.
-    pub(super) fn start_frail(&mut self, instance: usize, command: Command) -> Result<()> {
-        self.spawn(&format!("instance{instance}"), command, Some(instance))
+    pub(super) fn start_frail(&mut self, frail: Frail, command: Command) -> Result<()> {
+        self.spawn(&format!("instance{}", frail.instance), command, Some(frail))
     }
 
-    fn spawn(&mut self, name: &str, mut command: Command, frail: Option<usize>) -> Result<()> {
+    fn spawn(&mut self, name: &str, mut command: Command, frail: Option<Frail>) -> Result<()> {
         let log = File::create(self.dir.join(format!("{name}.log")))?;
         command.stdout(log.try_clone()?).stderr(log);
         let child = command.spawn().with_context(|| format!("cannot start {name}"))?;
@@ -77,7 +97,7 @@ impl Processes {
     }
 
     pub(super) fn expect(&mut self, window: RangeInclusive<u64>, hits_all: bool) {
-        self.loss = Some((window, hits_all));
+        self.loss = Some(Loss { window, hits_all });
     }
 
     /// Lets time pass. Who ends meanwhile is noted and started again, as a service manager would.
@@ -89,10 +109,8 @@ impl Processes {
                 let Some(status) = process.child.try_wait()? else { continue };
                 process.signal(Signal::SIGKILL);
                 let (name, time) = (&process.name, now());
-                let is_hit = |(instance, (window, all)): (usize, &(RangeInclusive<u64>, bool))| {
-                    window.contains(&time) && (*all || instance == KILLED)
-                };
-                if process.frail.zip(self.loss.as_ref()).is_some_and(is_hit) {
+                let excuse = process.frail.zip(self.loss.as_ref());
+                if excuse.is_some_and(|(frail, loss)| loss.explains(frail, time)) {
                     self.excused.push(name.clone());
                 } else {
                     self.deaths.push(format!("{time} {name} ended ({status}), see {name}.log"));

@@ -3,6 +3,7 @@
 use super::installed::Packages;
 use super::journal::Journal;
 use super::outage::{Outage, now};
+use super::processes::Frail;
 use super::stage::{INSTANCES, STARTING, Stage};
 use super::trial::{Application, CATCHING_UP};
 use anyhow::{Result, ensure};
@@ -35,7 +36,8 @@ fn start(stage: &mut Stage<'_>) -> Result<()> {
         let mut scheduler = stage.instance(instance, "airflow");
         // Its server of logs would listen on all addresses.
         scheduler.args(["scheduler", "--skip-serve-logs"]);
-        stage.processes.start_frail(instance, scheduler)?;
+        // It logs the error, which the journal allows only at the kill, and then waits for its tasks.
+        stage.processes.start_frail(Frail { instance, lingers: 120_000 }, scheduler)?;
     }
     let missing = "SELECT greatest(3 - count(*), 0) FROM job WHERE job_type = 'SchedulerJob'";
     stage.until_none("missing schedulers", STARTING, missing)?;

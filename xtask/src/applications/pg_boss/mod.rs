@@ -3,6 +3,7 @@
 use super::balancer::Balancer;
 use super::installed::Packages;
 use super::outage::Outage;
+use super::processes::Frail;
 use super::stage::{INSTANCES, Stage};
 use super::trial::{Application, CATCHING_UP};
 use anyhow::Result;
@@ -23,7 +24,7 @@ fn start(stage: &mut Stage<'_>) -> Result<()> {
         let mut node = balancer.node(stage, instance);
         node.arg("instance.mjs");
         // Nobody catches the error of the statement that marks a job as done.
-        stage.processes.start_frail(instance, node)?;
+        stage.processes.start_frail(Frail { instance, lingers: 0 }, node)?;
         stage.wait_ready(instance)?;
     }
     Ok(())

@@ -5,7 +5,7 @@ use super::journal::Journal;
 use super::outage::{Outage, now};
 use super::processes::Frail;
 use super::stage::{INSTANCES, STARTING, Stage};
-use super::trial::{Application, CATCHING_UP};
+use super::trial::Application;
 use anyhow::{Result, ensure};
 use std::io::Write;
 
@@ -60,7 +60,8 @@ fn finish(stage: &mut Stage<'_>, outage: &Outage) -> Result<String> {
         "SELECT {all} - count(*) FROM dag_run
           WHERE state = 'success' AND execution_date < to_timestamp({end})"
     );
-    stage.until_none("unfinished runs", CATCHING_UP, &unfinished)?;
+    // Schedulers that ended at the kill may still be starting.
+    stage.until_none("unfinished runs", STARTING, &unfinished)?;
     let repeated = stage.ask(&format!(
         "SELECT count(*) FROM task_instance t JOIN dag_run r USING (dag_id, run_id)
           WHERE try_number > 1 AND NOT tstzrange(r.start_date, r.end_date) && {}",

@@ -287,3 +287,21 @@ fn a_locker_does_not_wait_for_a_statement_that_it_holds_up() {
     assert!(!locks.is_earlier(0, 1, TABLE, second));
     assert!(locks.is_earlier(0, 1, TABLE + 1, second), "an earlier statement has used that one");
 }
+
+#[test]
+fn gates_that_nobody_has_opened_make_room() {
+    let (mut world, _) = World::closed(1 << WRITES);
+    let first = world.manager(0).begin_gates(0, others(0));
+    let mut locks = world.manager(1);
+    let mut close = |clock: u64, table: u32| {
+        let locker = Locker { gate: Ticket { clock: 100 + clock, ..first }, steps_back: false };
+        locks.close(1, locker, 1 << WRITES, &[table]);
+    };
+    (0..200).for_each(|clock| close(clock, TABLE + 1));
+    // The same name again, after a restart.
+    close(199, TABLE + 2);
+    let wish = Use { table: TABLE + 2, mode: WRITES, transaction: 1, locked: table_bit(TABLE + 2) };
+    let (gate, _) = locks.enter(0, wish).expect("the last one is closed");
+    locks.let_through(0, 1, gate);
+    assert!(locks.enter(0, wish).is_none());
+}

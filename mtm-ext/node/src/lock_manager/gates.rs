@@ -151,6 +151,17 @@ impl LockManager<'_> {
 
     /// The process at `at` closes a gate for another node's locker. `keeps_out` has a bit for each mode that waits.
     pub fn close(&mut self, at: usize, locker: Locker, keeps_out: u16, tables: &[u32]) {
+        // Nobody opens one whose locker has gone, unless he comes to it. A node that has restarted may use its name again.
+        self.open(locker.gate);
+        if self.gates().count() == self.shared.gates.len() {
+            let left = self
+                .gates()
+                .map(|(_, one)| one.locker.gate)
+                .filter(|one| self.closer(*one).is_none());
+            if let Some(oldest) = left.min_by_key(|one| one.clock) {
+                self.open(oldest);
+            }
+        }
         self.places[at].gates.closes = Some(locker.gate);
         let mut gate = Gate { locker, keeps_out, tables: [0; MOST_TABLES] };
         gate.tables.iter_mut().zip(tables).for_each(|(place, table)| *place = *table);

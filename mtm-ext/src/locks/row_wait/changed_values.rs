@@ -189,6 +189,27 @@ impl Change {
         }
     }
 
+    /// Whether nobody has replaced or deleted the old row. Otherwise the server makes another new one, or none, and nothing
+    /// may fail for this one.
+    ///
+    /// # Safety
+    /// As [`Self::lock`].
+    unsafe fn is_newest(self) -> bool {
+        let mut dirty = pg_sys::SnapshotData {
+            snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY,
+            ..Default::default()
+        };
+        // SAFETY: the caller's promise: the slot has a row of the open table.
+        unsafe {
+            let (table, mut place) = ((*self.info).ri_RelationDesc, (*self.old).tts_tid);
+            let slot = pg_sys::table_slot_create(table, core::ptr::null_mut());
+            let is_there =
+                pg_sys::table_tuple_fetch_row_version(table, &raw mut place, &raw mut dirty, slot);
+            pg_sys::ExecDropSingleTupleTableSlot(slot);
+            is_there && dirty.xmax == pg_sys::InvalidTransactionId
+        }
+    }
+
     /// Asks for the new values, and empties the slots, so that they keep no page.
     ///
     /// # Safety
@@ -200,7 +221,9 @@ impl Change {
     ) {
         // SAFETY: the caller's promise.
         unsafe {
-            lock_replaced(plan, state, self.info, self.old, self.new);
+            if self.is_newest() {
+                lock_replaced(plan, state, self.info, self.old, self.new);
+            }
             pg_sys::ExecClearTuple(self.new);
             pg_sys::ExecClearTuple(self.old);
         }

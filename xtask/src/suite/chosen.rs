@@ -45,7 +45,7 @@ fn all_names(prefix: &str) -> String {
 /// Runs `sql` on node 1 while a transaction on node 2 has done `held`, which is rolled back as soon
 /// as somebody waits for it.
 fn during(a: &Arena, held: &str, sql: &str) -> Result<Rows> {
-    let holder = a.on(2)?;
+    let holder = a.by_votes(2)?;
     holder.run(&format!("BEGIN; {held}"))?;
     let done = AtomicBool::new(false);
     let (outcome, waited) = Arena::both(

@@ -18,6 +18,7 @@ checks!("table_locks":
     who_is_waited_for_locks_first,
     readers_let_the_lockers_schema_change_through,
     lockers_among_writers,
+    one_name_from_two_nodes,
 );
 
 fn commit(session: &Session) -> Result<()> {
@@ -215,4 +216,33 @@ fn lockers_among_writers(a: &Arena) -> Result<()> {
         all.into_iter().try_for_each(|one| one.join().expect("no panic"))
     })?;
     a.expect("SELECT count(*), count(DISTINCT counted) FROM tl_log", "180,90")
+}
+
+/// As instances of an application do that start together.
+fn one_name_from_two_nodes(a: &Arena) -> Result<()> {
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    for create in [
+        "CREATE SCHEMA IF NOT EXISTS tl_new",
+        "CREATE TABLE IF NOT EXISTS tl_new.t (id int PRIMARY KEY)",
+        "CREATE SEQUENCE tl_new.s",
+        "CREATE TYPE tl_new.e AS ENUM ('a')",
+    ] {
+        one.run(&format!("BEGIN; {create}"))?;
+        let second = while_waits(a, 2, &two, &format!("BEGIN; {create}"), || commit(&one))?;
+        if let Err(error) = second {
+            ensure!(
+                ["23505", "42P07", "42710"].contains(&error.state.as_str()),
+                "{create}: {error}"
+            );
+        }
+        commit(&two)?;
+    }
+    // Nobody waits for what is there, or temporary; and what is rolled back leaves the name to the next.
+    let harmless = "CREATE TABLE IF NOT EXISTS tl_new.t (); CREATE TEMP TABLE tl_temporary ()";
+    one.run(&format!("BEGIN; {harmless}; CREATE TABLE tl_new.u ()"))?;
+    two.run(harmless)?;
+    while_waits(a, 2, &two, "CREATE TABLE tl_new.u (id int PRIMARY KEY)", || {
+        Ok(one.run("ROLLBACK").map(drop)?)
+    })??;
+    a.expect("SELECT count(id) FROM tl_new.u", "0")
 }

@@ -6,6 +6,7 @@
 
 mod dependents;
 mod lock_table;
+mod new_names;
 mod objects;
 mod on_peer;
 mod sessions;
@@ -46,7 +47,10 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
         return;
     }
     // SAFETY: the caller's promise.
-    let tables = unsafe { tables::Tables::of(stmt) }.0;
+    let tables = unsafe {
+        new_names::lock(stmt);
+        tables::Tables::of(stmt).0
+    };
     // SAFETY: read as what its tag says.
     if let Some(lock) = unsafe { (tag(stmt) == NodeTag::T_LockStmt).then(|| &*stmt.cast()) } {
         return lock_table::lock(lock, &tables);

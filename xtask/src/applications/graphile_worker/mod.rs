@@ -15,8 +15,7 @@ pub(super) const APPLICATION: Application = Application {
     finish,
 };
 
-/// One after the other: of two nodes that make the schema at the same moment one says 40001, and the
-/// instance is only prepared for the 23505 of one server.
+/// All at once, on an empty database.
 fn start(stage: &mut Stage<'_>) -> Result<()> {
     let balancer = Balancer::start(stage)?;
     stage.write("instance.mjs", include_str!("instance.mjs"))?;
@@ -24,9 +23,8 @@ fn start(stage: &mut Stage<'_>) -> Result<()> {
         let mut node = balancer.node(stage, instance);
         node.arg("instance.mjs");
         stage.processes.start(&format!("instance{instance}"), node)?;
-        stage.wait_ready(instance)?;
     }
-    Ok(())
+    INSTANCES.into_iter().try_for_each(|instance| stage.wait_ready(instance))
 }
 
 /// A job whose worker lost the connection stays locked for four hours, with one server too. Those of the kill,

@@ -134,10 +134,10 @@ fn keep(kind: u8, body: &[u8]) -> bool {
 
 unsafe extern "C-unwind" fn put(kind: c_char, start: *const c_char, length: usize) -> c_int {
     let kind = kind as u8;
-    // SAFETY: the server's arguments: so many bytes, or perhaps null for none.
     let body = if length == 0 {
         &[]
     } else {
+        // SAFETY: the server's arguments: so many bytes, or perhaps null for none.
         unsafe { core::slice::from_raw_parts(start.cast(), length) }
     };
     if kind == TAG {

@@ -141,8 +141,8 @@ unsafe extern "C-unwind" fn note(reader: *mut pg_sys::XLogReaderState) {
     // ours: there a transaction can only speak of itself.
     let ours = shmem::header().database.load(Ordering::Relaxed);
     // SAFETY: a variable of the process that recovers.
-    let is_foreign =
-        if ours == 0 { !unsafe { pg_sys::ArchiveRecoveryRequested } } else { database != ours };
+    let follows_another = unsafe { pg_sys::ArchiveRecoveryRequested };
+    let is_foreign = if ours == 0 { !follows_another } else { database != ours };
     if is_foreign {
         return;
     }

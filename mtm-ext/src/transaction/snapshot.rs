@@ -80,7 +80,7 @@ unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) {
         before((*desc).snapshot, keeps, || {
             match if shares_its_snapshot(desc) { ALL } else { tables_of((*desc).plannedstmt) } {
                 tables @ (0 | ALL) => Reach::of_tables(tables),
-                tables => keys::read_by(&*desc).unwrap_or(Reach::of_tables(tables)),
+                tables => keys::read_by(&*desc).unwrap_or_else(|| Reach::of_tables(tables)),
             }
         })
     }

@@ -120,9 +120,10 @@ impl Name {
         match self {
             Self::Schema(name) => hash_name(name, b""),
             Self::Extension(name) => hash_name(b"", name),
-            // SAFETY: a look-up inside a transaction; null or a copy.
             Self::Within(schema, name) => {
-                hash_name(&unsafe { bytes(pg_sys::get_namespace_name(*schema)) }, name)
+                // SAFETY: a look-up inside a transaction; null or a copy.
+                let schema = unsafe { bytes(pg_sys::get_namespace_name(*schema)) };
+                hash_name(&schema, name)
             }
         }
     }

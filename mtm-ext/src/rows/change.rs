@@ -129,7 +129,7 @@ unsafe fn index_entries(
             return core::ptr::null_mut();
         }
         // Unique indexes wait within the server.
-        let _wanted = Wanted::row((*open.rel).rd_id, (*slot).tts_tid);
+        let _wanted = Wanted::row(open.rel, (*slot).tts_tid, pg_sys::GetCurrentTransactionId());
         compat::insert_index_entries(open.relinfo, slot, open.estate, update, open.tolerant)
     }
 }

@@ -20,13 +20,43 @@ const MAX_KEY: usize = 200;
 pub(super) struct Wanted(());
 
 impl Wanted {
-    pub(super) fn row(table: pg_sys::Oid, tid: pg_sys::ItemPointerData) -> Self {
+    /// The row at this place, which that transaction has written.
+    ///
+    /// # Safety
+    /// The table is open.
+    pub(super) unsafe fn row(
+        table: pg_sys::Relation,
+        tid: pg_sys::ItemPointerData,
+        writer: pg_sys::TransactionId,
+    ) -> Self {
+        // SAFETY: the caller's promise.
+        let (number, is_alone) = unsafe {
+            (
+                (*table).rd_id,
+                pg_sys::CheckRelationLockedByMe(table, pg_sys::AccessExclusiveLock as i32, false),
+            )
+        };
         let block = u64::from(tid.ip_blkid.bi_hi) << 16 | u64::from(tid.ip_blkid.bi_lo);
-        if let Some([of, row]) = shmem::wanted_row(proc::my_procno()) {
+        // Who has a table for himself meets nobody in it, and may have given it files and columns that others lack.
+        if let Some([of, row]) = shmem::wanted_row(proc::my_procno()).filter(|_| !is_alone) {
             row.store(block << 16 | u64::from(tid.ip_posid), Relaxed);
-            of.store(table.to_u32().into(), Relaxed);
+            of.store(u64::from(writer.into_inner()) << 32 | u64::from(number.to_u32()), Relaxed);
         }
         Self(())
+    }
+}
+
+/// The transaction that has written the row in a slot.
+///
+/// # Safety
+/// The slot is a table's own kind, and has a row.
+pub(super) unsafe fn writer(slot: *mut pg_sys::TupleTableSlot) -> pg_sys::TransactionId {
+    // SAFETY: the caller's promise: the row is not copied, and nothing but its header is read.
+    unsafe {
+        (*(*pg_sys::ExecFetchSlotHeapTuple(slot, false, core::ptr::null_mut())).t_data)
+            .t_choice
+            .t_heap
+            .t_xmin
     }
 }
 
@@ -44,8 +74,9 @@ pub fn of(worker: ProcNo) -> Option<Contested> {
         return Some(Contested { relation, row: None });
     }
     let [of, row] = shmem::wanted_row(worker)?;
-    let (relation, row) = (of.load(Relaxed) as u32, row.load(Relaxed));
-    (relation != 0).then_some(Contested { relation, row: Some(((row >> 16) as u32, row as u16)) })
+    let (of, row) = (of.load(Relaxed), row.load(Relaxed));
+    let row = Some(((row >> 16) as u32, row as u16, (of >> 32) as u32));
+    (of != 0).then_some(Contested { relation: of as u32, row })
 }
 
 /// The DETAIL of a lost conflict. It ends with the winner's node. Inside a transaction.
@@ -70,7 +101,7 @@ pub fn detail(loser: Gid, winner: Gid, application: &str, contested: Option<Cont
 
 /// The key of the row, if its table has one and it can be read at once.
 fn key(contested: Contested) -> Option<String> {
-    let (block, place) = contested.row.filter(|(_, place)| *place != 0)?;
+    let (block, place, written_by) = contested.row.filter(|(_, place, _)| *place != 0)?;
     let (table, lock) = (pg_sys::Oid::from(contested.relation), pg_sys::AccessShareLock as i32);
     // SAFETY: inside a transaction, whose end releases the lock; the table is closed as it was opened.
     unsafe {
@@ -84,7 +115,7 @@ fn key(contested: Contested) -> Option<String> {
             block < pg_sys::RelationGetNumberOfBlocksInFork(rel, pg_sys::ForkNumber::MAIN_FORKNUM);
         let mut tid = pg_sys::ItemPointerData::default();
         pgrx::itemptr::item_pointer_set_all(&mut tid, block, place);
-        let key = is_there.then(|| key_at(rel, tid)).flatten();
+        let key = is_there.then(|| key_at(rel, tid, written_by)).flatten();
         pg_sys::table_close(rel, pg_sys::NoLock as i32);
         key.map(|key| match key.floor_char_boundary(MAX_KEY) {
             end if end < key.len() => format!("{}...)", &key[..end]),
@@ -95,7 +126,11 @@ fn key(contested: Contested) -> Option<String> {
 
 /// # Safety
 /// The table is open and has that block.
-unsafe fn key_at(rel: pg_sys::Relation, mut tid: pg_sys::ItemPointerData) -> Option<String> {
+unsafe fn key_at(
+    rel: pg_sys::Relation,
+    mut tid: pg_sys::ItemPointerData,
+    written_by: u32,
+) -> Option<String> {
     // SAFETY: the caller's promise. The row may be dead, and so may be what it has out of line: that is not read.
     unsafe {
         let cache = pg_sys::SysCacheIdentifier::INDEXRELID as i32;
@@ -108,7 +143,9 @@ unsafe fn key_at(rel: pg_sys::Relation, mut tid: pg_sys::ItemPointerData) -> Opt
         let (attributes, last) = (types::attributes((*rel).rd_att), *places.iter().max()?);
         let slot = pg_sys::table_slot_create(rel, core::ptr::null_mut());
         let any = &raw mut pg_sys::SnapshotAnyData;
-        let is_readable = pg_sys::table_tuple_fetch_row_version(rel, &raw mut tid, any, slot) && {
+        let is_readable = pg_sys::table_tuple_fetch_row_version(rel, &raw mut tid, any, slot)
+            // Another one that is there by now may be dead, and have columns of other types.
+            && writer(slot).into_inner() == written_by && {
             pg_sys::slot_getsomeattrs_int(slot, last as i32 + 1);
             places.iter().all(|at| {
                 attributes[*at].attlen != -1

@@ -2,7 +2,7 @@
 
 use pgrx::pg_sys;
 
-use super::contested::Wanted;
+use super::contested::{self, Wanted};
 use super::open_table::Open;
 
 /// Waits until `xid` is finished. Every wait for a row that applying begins by itself is here;
@@ -24,7 +24,7 @@ pub(super) unsafe fn wait_for(xid: pg_sys::TransactionId, queue: impl FnOnce()) 
 /// served first.
 ///
 /// # Safety
-/// As [`wait_for`]; the row is of the open table.
+/// As [`wait_for`]; the row is that in `open.local`.
 pub(super) unsafe fn wait_for_row(
     open: &mut Open,
     mut tid: pg_sys::ItemPointerData,
@@ -40,7 +40,7 @@ pub(super) unsafe fn wait_for_row(
     } as pg_sys::LOCKMODE;
     let rel = open.rel;
     // SAFETY: the caller's promise.
-    let _wanted = Wanted::row(unsafe { (*rel).rd_id }, tid);
+    let _wanted = unsafe { Wanted::row(rel, tid, contested::writer(open.local)) };
     let queued = &mut open.queued;
     // SAFETY: the caller's promise; the lock is given back at the row's end.
     let mut enqueue = || unsafe {

@@ -116,6 +116,8 @@ unsafe fn may_be_repeated(plan: *const pg_sys::PlannedStmt) -> bool {
             && guc::STATEMENT_RETRIES.get() > 0
             && pg_sys::whereToSendOutput == pg_sys::CommandDest::DestRemote
             && !pg_sys::IsTransactionBlock()
+            // A cursor of a function with its owner's rights, which has the client's text.
+            && !pg_sys::InLocalUserIdChange()
             && xact::full_xid().is_none()
             && session::replicates()
     }

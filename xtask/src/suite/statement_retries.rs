@@ -13,6 +13,7 @@ checks!("statement_retries":
     several_in_one_pipeline,
     errors_of_the_second_execution,
     the_loser_is_told_what_and_who,
+    no_other_row_is_named,
     many_rows_from_all_nodes,
     one_table_from_all_nodes,
 );
@@ -263,6 +264,45 @@ fn the_loser_is_told_what_and_who(a: &Arena) -> Result<()> {
         ensure!(detail.starts_with(&format!("Both want {what}. ")), "{sql}: {detail}");
     }
     Ok(())
+}
+
+/// A worker that is refused names its row after the abort. By then its place may be that of a dead row with other columns.
+fn no_other_row_is_named(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE str_held (id int PRIMARY KEY, v int); INSERT INTO str_held VALUES (1, 0);
+         CREATE FUNCTION str_waits(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN PERFORM pg_advisory_xact_lock(317); RETURN $1; END $$",
+    )?;
+    let (holder, watcher) = (super::failing::admin(a, 1)?, a.on(1)?);
+    let (loser, winner) = (a.by_votes(1)?.patience(WITHIN), a.by_votes(2)?.patience(WITHIN));
+    for session in [&loser, &winner] {
+        session.run("SET multimaster.advisory_locks = off")?;
+    }
+    for _ in 0..40 {
+        a.run(1, "DROP TABLE IF EXISTS str_dead; CREATE TABLE str_dead (id int) WITH (autovacuum_enabled = off)")?;
+        a.run(2, "BEGIN; ALTER TABLE str_dead ADD x int8; INSERT INTO str_dead VALUES (0, 4242); ROLLBACK")?;
+        a.run(1, "ALTER TABLE str_dead ADD k timestamp PRIMARY KEY; CREATE INDEX ON str_dead (str_waits(id))")?;
+        holder.run("BEGIN; SELECT FROM str_held FOR UPDATE")?;
+        let (_, answer) = Arena::both(
+            || winner.run("SELECT pg_advisory_xact_lock(317); UPDATE str_held SET v = 1"),
+            || {
+                let waits = "SELECT count(*) FROM pg_locks WHERE NOT granted AND locktype = 'transactionid'";
+                let waits = until("it is announced", WITHIN, || {
+                    Ok((watcher.one(waits)? != "0").then_some(()))
+                });
+                let answer =
+                    loser.run("TRUNCATE str_dead; INSERT INTO str_dead VALUES (1, '2030-01-01')");
+                holder.run("ROLLBACK")?;
+                waits.map(|()| answer)
+            },
+        );
+        if let Err(error) = answer? {
+            ensure!(error.state == "40001" && !error.detail.contains("004242"), "{error}");
+            return Ok(());
+        }
+    }
+    bail!("it never loses")
 }
 
 /// Each node runs what `sql` gives for the rounds, all at the same time.

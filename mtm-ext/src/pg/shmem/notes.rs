@@ -45,8 +45,8 @@ impl RefusalCopy {
 pub struct Contested {
     /// A table or an index.
     pub relation: u32,
-    /// The block and the place of a row in it.
-    pub row: Option<(u32, u16)>,
+    /// The block and the place of a row in it, and the transaction that has written that.
+    pub row: Option<(u32, u16, u32)>,
 }
 
 /// The longest `application_name`, in bytes.

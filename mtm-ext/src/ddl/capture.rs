@@ -196,7 +196,10 @@ pub(super) unsafe fn past_the_cluster(
 pub(crate) fn after(captured: Captured) {
     match captured {
         Captured::Nothing | Captured::Skipped | Captured::Temporary(_) | Captured::Here => {}
-        Captured::End => emit(&Message::End),
+        Captured::End => {
+            emit(&Message::End);
+            crate::rows::custom_settings::after_rewrite();
+        }
         Captured::Concurrently => concurrently::finish(),
         Captured::Whole(statement) => {
             mark_replicable();

@@ -249,5 +249,16 @@ fn not_for_the_next_statement(a: &Arena) -> Result<()> {
          CREATE TABLE cs_mine (id int PRIMARY KEY); CREATE INDEX ON cs_mine ((id::cs_peeking))",
     )?;
     a.run(1, "SELECT cs_put(); INSERT INTO cs_mine VALUES (1)")?;
-    a.expect("TABLE cs_mine", "1")
+    a.run(
+        1,
+        "CREATE MATERIALIZED VIEW cs_view AS SELECT 1 AS id; CREATE INDEX ON cs_mine (cs_same(id));
+         CREATE FUNCTION cs_renew() RETURNS int SECURITY DEFINER LANGUAGE plpgsql SET app.key = 'secret' AS
+           $$ BEGIN REFRESH MATERIALIZED VIEW cs_view; RETURN 2; END $$;
+         CREATE FUNCTION cs_clears() RETURNS int SECURITY DEFINER LANGUAGE plpgsql AS $$ DECLARE d text; BEGIN
+           d := set_config('app.key', 'secret', true); INSERT INTO cs_vault VALUES (3);
+           d := set_config('app.key', '', true); RETURN 3; END $$",
+    )?;
+    a.run(1, "INSERT INTO cs_mine SELECT cs_renew()")?;
+    a.run(1, "INSERT INTO cs_mine SELECT cs_clears()")?;
+    a.expect("SELECT sum(id) FROM cs_mine", "6")
 }

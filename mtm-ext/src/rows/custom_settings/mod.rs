@@ -9,4 +9,4 @@ mod said;
 mod tables;
 
 pub(crate) use hooks::{function_prepared, init};
-pub(crate) use said::{before_rewrite, has_said, part_rolled_back};
+pub(crate) use said::{after_rewrite, before_rewrite, has_said, part_rolled_back};

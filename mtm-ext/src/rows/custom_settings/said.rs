@@ -18,6 +18,8 @@ struct Running {
     level: i32,
     /// Nest level of its settings, if it writes rows that need them.
     writes_at: Option<i32>,
+    /// What was said for its rows last.
+    settings: Vec<Setting>,
 }
 
 struct Said {
@@ -71,7 +73,14 @@ pub(super) fn is_writing() -> bool {
 /// Before a statement whose rewritten rows travel: other nodes put them into the indexes one by one.
 pub(crate) fn before_rewrite() {
     if may_be_needed() {
-        say(i32::MAX);
+        say(current(i32::MAX));
+    }
+}
+
+/// After such a one.
+pub(crate) fn after_rewrite() {
+    if has_said() {
+        say_for_writer(false);
     }
 }
 
@@ -85,25 +94,36 @@ pub(super) fn begin(key: usize, writes: bool) {
             next - 1
         }
     });
-    said(|said| said.running.push(Running { key, level: level(), writes_at }));
-    if let Some(at) = writes_at {
-        say(at);
+    said(|said| {
+        said.running.push(Running { key, level: level(), writes_at, settings: Vec::new() })
+    });
+    if writes {
+        say_for_writer(true);
     }
 }
 
-/// A statement has ended. One around it goes on with what it has left.
+/// A statement has ended. One around it goes on with what it has set, but not with what it has written with: that may be a
+/// function's with its owner's rights, and is not for its caller's rows.
 pub(super) fn end(key: usize) {
-    let outer = said(|said| {
+    let ended = said(|said| {
         let place = said.running.iter().rposition(|one| one.key == key)?;
-        said.running.remove(place);
-        Some(said.running.iter().rev().find_map(|one| one.writes_at))
+        Some(said.running.remove(place))
     });
-    match outer {
-        Some(Some(at)) => say(at),
-        // They may be those of a function with its owner's rights, and are not for what its caller writes next.
-        Some(None) => say_these(Vec::new()),
-        None => {}
+    if let Some(ended) = ended {
+        say_for_writer(ended.writes_at.is_none());
     }
+}
+
+/// Says those of the innermost statement that writes, as they were or `anew`; none if there is none.
+fn say_for_writer(anew: bool) {
+    let writer = said(|said| {
+        let at = said.running.iter().rposition(|one| one.writes_at.is_some())?;
+        Some((at, said.running[at].writes_at?, said.running[at].settings.clone()))
+    });
+    let Some((at, level, before)) = writer else { return say(Vec::new()) };
+    let settings = if anew { current(level) } else { before };
+    said(|said| said.running[at].settings.clone_from(&settings));
+    say(settings);
 }
 
 /// The current subtransaction is rolled back, with its messages and statements.
@@ -122,14 +142,14 @@ fn level() -> i32 {
     unsafe { pg_sys::GetCurrentTransactionNestLevel() }
 }
 
-/// Says those of a statement at this nest level, unless they hold already.
-fn say(level: i32) {
+/// Those of a statement at this nest level.
+fn current(level: i32) -> Vec<Setting> {
     // SAFETY: the server's settings.
-    let now = compat::settings().into_iter().filter_map(|one| unsafe { custom(one, level) });
-    say_these(now.collect());
+    compat::settings().into_iter().filter_map(|one| unsafe { custom(one, level) }).collect()
 }
 
-fn say_these(now: Vec<Setting>) {
+/// Says them, unless they hold already.
+fn say(now: Vec<Setting>) {
     if said(|said| said.last.as_ref() != Some(&now)) {
         LogRecord::Ddl(&settings::encode(&now)).write();
         said(|said| (said.any, said.last) = (true, Some(now)));

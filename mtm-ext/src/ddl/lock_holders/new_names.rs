@@ -3,6 +3,7 @@
 
 use crate::locks::row_wait::hash_name;
 use crate::pg::callbacks::{Got, Policy, callbacks};
+use crate::pg::compat;
 use crate::pg::parse::{bytes, c_text, tag};
 use mtm_node::lock_manager::{Row, Strength};
 use pgrx::pg_sys::{self, NodeTag, Oid};
@@ -84,7 +85,8 @@ impl Name {
                 }
                 _ => None,
             }?;
-            (!pg_sys::isAnyTempNamespace(schema)).then_some(Self::Within(schema, name))
+            let may = compat::may_create_in_schema(schema, pg_sys::GetUserId());
+            (may && !pg_sys::isAnyTempNamespace(schema)).then_some(Self::Within(schema, name))
         }
     }
 

@@ -170,7 +170,9 @@ fn statement_timeout_ends_a_commit(a: &Arena) -> Result<()> {
 /// a schema change that can only be committed when it is read.
 fn catalog_wanted_exclusively(a: &Arena) -> Result<()> {
     let writer = a.on(1)?;
-    writer.run("BEGIN; CREATE TABLE w_catalog(id int PRIMARY KEY)")?;
+    // A query keeps its lock on the catalog; the schema change alone does not.
+    writer
+        .run("BEGIN; CREATE TABLE w_catalog(id int PRIMARY KEY); SELECT FROM pg_class LIMIT 1")?;
     // In its own database it would need the catalog, too.
     let (vacuum, watcher) = (a.on(1)?, a.cluster.node(1)?.connect_as("postgres", "xtask")?);
     let pid = vacuum.backend()?;

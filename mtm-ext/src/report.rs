@@ -49,3 +49,13 @@ fn say(level: PgLogLevel, code: PgSqlErrorCode, message: String, detail: &str, h
     }
     report.report(level);
 }
+
+/// The error of who gives way in a deadlock between nodes.
+pub fn deadlock() -> ! {
+    error(
+        PgSqlErrorCode::ERRCODE_T_R_DEADLOCK_DETECTED,
+        "deadlock detected",
+        "This transaction and others on other nodes wait for each other.",
+        "Repeat the transaction.",
+    )
+}

@@ -15,14 +15,14 @@
 //!
 //! Everything lies in shared memory of a fixed size: one [`Place`] for each process.
 
-mod gates;
 mod message;
+mod proxies;
 
-pub use gates::{Locker, Use, table_bit};
 pub use message::LockMessage;
+pub use proxies::{Awaiting, Locker, Met, Proxy, table_bit};
 
-use gates::{GATES, Gate, OF_GATES, Part};
 use mtm_core::{Instant, NodeId, NodeSet};
+use proxies::Part;
 
 /// A row, by hashes that are the same on all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -227,14 +227,12 @@ struct Wanted {
     searches: Searches,
     /// Who took part in the cluster.
     others: NodeSet,
-    /// The gate before which it stands, if it is no row that it wants.
-    gate: Option<(Ticket, Use)>,
 }
 
 impl Wanted {
     const fn new(request: Request, missing: NodeSet, others: NodeSet) -> Self {
         let (asked, busy, searches) = (NodeSet::EMPTY, NodeSet::EMPTY, Searches::NONE);
-        Self { request, missing, asked, busy, behind: None, searches, others, gate: None }
+        Self { request, missing, asked, busy, behind: None, searches, others }
     }
 
     /// Whether another request need not wait for this one, since it goes with the locks that this one waits for.
@@ -252,12 +250,12 @@ pub struct Place {
     /// How many rows it has locked.
     count: u32,
     wanted: Option<Wanted>,
-    gates: Part,
+    tables: Part,
 }
 
 impl Place {
     /// No locks.
-    pub const FREE: Self = Self { count: 0, wanted: None, gates: Part::NONE };
+    pub const FREE: Self = Self { count: 0, wanted: None, tables: Part::NONE };
 
     const fn is_full(&self) -> bool {
         self.count as usize == MOST_ROWS
@@ -300,9 +298,8 @@ pub struct Shared {
     tables: [Table; TABLES],
     waiting: [Option<Waiting>; MOST_WAITING],
     n_waiting: u32,
-    gates: [Option<Gate>; GATES],
-    /// See [`LockManager::gated`].
-    gated: u64,
+    /// How many places are those of lockers and proxies.
+    table_locks: u32,
 }
 
 impl Shared {
@@ -312,8 +309,7 @@ impl Shared {
         tables: [Table::new(0); TABLES],
         waiting: [None; MOST_WAITING],
         n_waiting: 0,
-        gates: [None; GATES],
-        gated: 0,
+        table_locks: 0,
     };
 
     /// What is known of a table. Another one may have taken its place: then its rows are asked for again.
@@ -448,17 +444,12 @@ impl LockManager<'_> {
         if !missing.is_empty() && !wanted.searches.deadlock {
             return Standing::Waits(missing, busy);
         }
-        let Wanted { request, gate, behind, .. } = *wanted;
+        let request = wanted.request;
         place.wanted = None;
-        match gate {
-            None if missing.is_empty() => self.take(at, request.row, request.strength),
-            Some((gate, _)) if missing.is_empty() => self.open(gate),
-            // PostgreSQL ends such a circle by another order of those who wait. A reader does no harm in any case.
-            Some((gate, wish)) if behind.is_none() || wish.mode == 1 => {
-                self.let_through(at, wish.transaction, gate);
-            }
-            _ => return Standing::Deadlock,
+        if !missing.is_empty() {
+            return Standing::Deadlock;
         }
+        self.take(at, request.row, request.strength);
         Standing::Has
     }
 
@@ -474,22 +465,10 @@ impl LockManager<'_> {
 
     /// The transaction of this process has ended, or a part of it was rolled back before which it had
     /// `keeps` locks. It waits for nothing. `answer` sends what others have waited for.
-    pub fn release(&mut self, at: usize, keeps: u32, mut answer: impl FnMut(NodeId, LockMessage)) {
-        let told = self.places[at].gates.told;
-        if !told.is_empty() {
-            let freed = self.locks_of(at).iter().skip(keeps as usize);
-            for lock in freed.filter(|lock| lock.row.table == OF_GATES) {
-                let gate = Ticket { clock: lock.row.key, node: self.me, place: at as u32 };
-                told.iter().for_each(|node| answer(node, LockMessage::Open(gate)));
-            }
-        }
+    pub fn release(&mut self, at: usize, keeps: u32, answer: impl FnMut(NodeId, LockMessage)) {
         let place = &mut self.places[at];
         place.wanted = None;
         place.count = place.count.min(keeps);
-        place.gates.stop();
-        if keeps == 0 {
-            place.gates.told = NodeSet::EMPTY;
-        }
         if self.shared.n_waiting > 0 {
             self.answer_waiting(answer);
         }
@@ -515,8 +494,7 @@ impl LockManager<'_> {
 
     /// The strongest way in which a transaction has the row that is in the way of this request.
     fn held(&self, request: &Request) -> Option<Strength> {
-        let has = |at: &usize| !self.places[*at].gates.is_still_waiting(request.row);
-        let locks = (0..self.places.len()).filter(has).flat_map(|at| self.locks_of(at));
+        let locks = (0..self.places.len()).flat_map(|at| self.locks_of(at));
         locks.filter(|lock| request.meets(lock.row, lock.strength)).map(|lock| lock.strength).max()
     }
 
@@ -662,7 +640,7 @@ impl LockManager<'_> {
     /// A search has come to the process at `at`, for which the searcher waits in the end.
     pub fn found(&mut self, at: usize, search: Search) -> Found {
         let Some(place) = self.places.get_mut(at) else { return Found::NoWait };
-        let Some(wanted) = &mut place.wanted else { return place.gates.found(search) };
+        let Some(wanted) = &mut place.wanted else { return place.tables.found(search) };
         match wanted.searches.pass(wanted.request.ticket, search) {
             Passed::Deadlock => Found::Deadlock,
             Passed::Enough => Found::Enough,

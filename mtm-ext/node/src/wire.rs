@@ -274,15 +274,16 @@ mod tests {
         let search = Search { victim: ticket, number: parts.which, hops: 7 };
         match (parts.which, xid.0 % 2) {
             (13, 0) => LockMessage::Ask(request),
-            (13, _) if xid.0 % 5 == 0 => LockMessage::Open(ticket),
+            (13, _) if xid.0 % 5 == 0 => LockMessage::Gone(ticket),
             (13, _) if xid.0 % 5 == 1 => LockMessage::StepBack(ticket),
             (13, _) => LockMessage::Busy(ticket, has),
             (14, _) => {
                 LockMessage::Granted { ticket, table: Strength::from_number(xid.0 as u8 % 5) }
             }
             (_, 0) => LockMessage::Chase(search, request),
-            _ if xid.0 % 3 == 0 => LockMessage::ChaseSteps(search),
-            _ if xid.0 % 3 == 1 => LockMessage::ChaseUsers(search, ticket),
+            _ if xid.0 % 4 == 0 => LockMessage::ChaseSteps(search),
+            _ if xid.0 % 4 == 2 => LockMessage::ChaseLocker(search, ticket),
+            _ if xid.0 % 4 == 1 => LockMessage::ChaseUsers(search, ticket),
             _ => LockMessage::ChaseApply(search, parts.gid),
         }
     }

@@ -121,3 +121,11 @@ fn await_users(tables: &[u8]) {
     let tables = tables.to_vec();
     pipe::outside_transaction(|| ddl::lock_holders::await_users(&tables));
 }
+
+/// Has tables locked on this node for transactions of another one.
+#[pg_extern]
+fn lock_proxy() {
+    require_preload();
+    require_superuser("lock tables for another node");
+    pipe::outside_transaction(ddl::lock_holders::serve_as_proxy);
+}

@@ -422,6 +422,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
         two_phase_statements::after();
     }
     if begun.origin {
+        lock_holders::statement_ended();
         if let Some(captured) = running.captured {
             let stays_here = matches!(captured, Captured::Here | Captured::Temporary(_));
             if matches!(captured, Captured::Here) {

@@ -80,6 +80,9 @@ fn is_exempt(application: &str) -> bool {
 /// A client has proved who it is: it is turned away at once if this node cannot serve it, so that
 /// a list of hosts leads it to the next one.
 pub fn login(application: &str, database: &dyn Fn() -> u32) {
+    if session::login().superuser && session::is_of_nodes(application) {
+        crate::locks::proxies::set_passing(true);
+    }
     let copied = shmem::header().copied.load(Ordering::Acquire);
     if copied != 0 {
         return refuse_copy(copied, application, database);

@@ -4,7 +4,7 @@
 use super::{access, row_locks};
 use crate::locks::advisory::{self, Span};
 use crate::pg::{lockwait, proc, session, shmem, sqlrun, timeouts};
-use crate::{dmq, guc, machine};
+use crate::{dmq, guc, machine, report};
 use core::cell::{Cell, RefCell};
 use mtm_core::{GenNum, NodeId, NodeSet};
 use mtm_node::advisory::{AdvisoryMessage, Answer, Key, MOST_LEFT, Mode, Request, Standing, View};
@@ -81,7 +81,7 @@ fn ask(me: usize, key: Key, mode: Mode, waits: bool) -> bool {
         let is_taken = match shmem::advisory(|locks| locks.look(me, view)) {
             Standing::Granted => return true,
             Standing::Busy => return false,
-            Standing::Deadlock => row_locks::raise_deadlock(),
+            Standing::Deadlock => report::deadlock(),
             Standing::Old => {
                 access::await_service();
                 proc::check_interrupts();
@@ -206,7 +206,7 @@ pub fn take(from: NodeId, message: AdvisoryMessage) {
         AdvisoryMessage::Chase(search, request) => {
             let (mut blockers, _) = holders(&request);
             blockers.extend(shmem::advisory(|locks| locks.followed(&request)));
-            row_locks::follow_behind(search, blockers);
+            super::deadlocks::follow(search, blockers);
         }
     }
 }

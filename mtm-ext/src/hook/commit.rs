@@ -301,6 +301,7 @@ pub(super) fn announce(
     let gid = stamp(xid, work.map(|work| work.operation));
     ANNOUNCED.set(Some(gid));
     IN_BARRIER.set(true);
+    crate::ddl::lock_holders::commits(gid);
     TOLD.set(false);
     let alone = work.is_none() && followers.is_empty();
     let kept =

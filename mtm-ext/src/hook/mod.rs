@@ -5,6 +5,7 @@ pub mod advisory;
 pub mod commit;
 pub mod commit_errors;
 mod commit_timeout;
+pub mod deadlocks;
 mod group_commit;
 pub mod prepare_transaction;
 pub mod readers;
@@ -16,7 +17,6 @@ pub fn init() {
     crate::transaction::foreign_data::init();
     crate::locks::for_update::init();
     crate::transaction::statement_hooks::init();
-    crate::locks::table_wait::init();
 }
 
 /// Executes a captured statement of another node.

@@ -1,22 +1,16 @@
-//! Asks other nodes for rows that this session is about to change or lock, and waits for them and for tables that
-//! they have locked; answers when they ask. The rules are those of [`mtm_node::lock_manager`].
+//! Asks other nodes for rows that this session is about to change or lock, and waits for them; answers when they ask.
+//! The rules are those of [`mtm_node::lock_manager`].
 
+use super::deadlocks::{self, send};
+use crate::locks::proxies;
 use crate::pg::callbacks::{Got, Policy};
-use crate::pg::shmem::{self, Note};
-use crate::pg::{lockwait, proc, session, timeouts};
-use crate::transaction::statement_hooks;
-use crate::{dmq, guc, report};
+use crate::pg::{lockwait, proc, session, shmem, timeouts};
+use crate::{guc, report};
 use core::cell::{Cell, RefCell};
 use mtm_core::{Instant, NodeId, NodeSet};
-use mtm_node::lock_manager::{
-    ASK_AGAIN_US, Found, LockMessage, Request, Row, Search, Standing, Strength, Ticket, Use, Wish,
-};
+use mtm_node::lock_manager::{ASK_AGAIN_US, LockMessage, Request, Row, Standing, Strength, Wish};
 use mtm_node::protocol::Protocol;
-use mtm_node::wire::Wire;
 use pgrx::PgSqlErrorCode;
-
-/// How often who stands before a gate looks whether it is in somebody's way, in microseconds.
-const LOOK_US: u64 = 50_000;
 
 thread_local! {
     /// Whether this session's transaction has locked rows, or waits for one.
@@ -40,36 +34,10 @@ pub fn lock(row: Row, strength: Strength, policy: Policy) -> Got {
         Wish::Asks(request, nodes) => {
             send(nodes.intersection(shmem::other_members()), LockMessage::Ask(request));
             let mut wait = Wait::new(request, policy);
-            if row.is_whole() && policy == Policy::Wait {
-                wait.overtake(me);
-            }
+            wait.overtake();
             wait.run(me)
         }
     }
-}
-
-/// A LOCK TABLE of this session begins: the name of its gates on other nodes.
-pub fn begin_gates() -> Ticket {
-    let (me, others) = (proc::my_procno() as usize, shmem::other_members());
-    LOCKS.set(true);
-    shmem::row_locks(|locks| locks.begin_gates(me, others))
-}
-
-/// Waits until no LOCK TABLE of another node keeps this session from using a table.
-pub fn enter(wish: Use, policy: Policy) -> Got {
-    let me = proc::my_procno() as usize;
-    while let Some((gate, request)) = shmem::row_locks(|locks| locks.enter(me, wish)) {
-        LOCKS.set(true);
-        send(
-            NodeSet::only(gate.node).intersection(shmem::other_members()),
-            LockMessage::Ask(request),
-        );
-        let wait = Wait { gate: Some((gate, wish)), ..Wait::new(request, policy) };
-        if wait.run(me) == Got::Busy {
-            return Got::Busy;
-        }
-    }
-    Got::Row
 }
 
 struct Wait {
@@ -78,24 +46,28 @@ struct Wait {
     begun: Instant,
     ask: Instant,
     search: Instant,
-    /// The gate before which it stands, if it is no row that it waits for.
-    gate: Option<(Ticket, Use)>,
 }
 
 impl Wait {
     fn new(request: Request, policy: Policy) -> Self {
         let now = proc::now();
         let (ask, search) = (now.plus_us(ASK_AGAIN_US), now.plus_us(timeouts::deadlock_us()));
-        Self { request, policy, begun: now, ask, search, gate: None }
+        Self { request, policy, begun: now, ask, search }
     }
 
-    /// It wants a table, while a LOCK TABLE may wait for this very transaction. As on one server it goes first, or
-    /// finds the deadlock at once.
-    fn overtake(&mut self, me: usize) {
-        let transaction = statement_hooks::transaction();
-        for locker in shmem::row_locks(|locks| locks.awaited_by(me, transaction)) {
+    /// If it wants a table, a locker may wait for this very transaction. As on one server it goes first, or finds the
+    /// deadlock at once.
+    fn overtake(&mut self) {
+        if !self.request.row.is_whole() || self.policy != Policy::Wait {
+            return;
+        }
+        let is_behind =
+            |one: &proxies::Seen| lockwait::next_to(one.at).contains(&proc::my_procno());
+        for locker in proxies::all().into_iter().filter(is_behind).map(|one| one.proxy.locker) {
             match locker.steps_back {
-                true => send(NodeSet::only(locker.gate.node), LockMessage::StepBack(locker.gate)),
+                true => {
+                    send(NodeSet::only(locker.ticket.node), LockMessage::StepBack(locker.ticket))
+                }
                 false => self.search = self.begun,
             }
         }
@@ -104,13 +76,6 @@ impl Wait {
     fn run(mut self, me: usize) -> Got {
         loop {
             let others = shmem::other_members();
-            // What the locker does to the table itself comes here with its COMMIT, and needs the lock that this
-            // statement has from the server. So that goes first, as if it had come before.
-            if let Some((gate, wish)) = self.gate
-                && lockwait::is_wanted(wish.table, wish.mode)
-            {
-                shmem::row_locks(|locks| locks.let_through(me, wish.transaction, gate));
-            }
             let (standing, request) =
                 shmem::row_locks(|locks| (locks.look(me, others), locks.request(me)));
             if let Some(request) = request.filter(|request| *request != self.request) {
@@ -119,7 +84,7 @@ impl Wait {
             }
             let is_taken = match standing {
                 Standing::Has => return Got::Asked,
-                Standing::Deadlock => raise_deadlock(),
+                Standing::Deadlock => report::deadlock(),
                 Standing::Waits(missing, busy) => {
                     if !busy.is_empty() && self.policy != Policy::Wait {
                         release(u32::MAX);
@@ -133,12 +98,10 @@ impl Wait {
             // It is for waits for somebody's lock, not for answers.
             let limit = timeouts::lock_us().filter(|_| is_taken).map(|us| self.begun.plus_us(us));
             if limit.is_some_and(|limit| limit <= now) {
-                let is_table = self.gate.is_some() || self.request.row.is_whole();
-                let what = if is_table { "table" } else { "row" };
+                let what = if self.request.row.is_whole() { "table" } else { "row" };
                 raise_timeout(&format!("A transaction of another node has locked the {what}."));
             }
-            let look = self.gate.map(|_| now.plus_us(LOOK_US));
-            let next = limit.into_iter().chain(look).fold(self.ask.min(self.search), Instant::min);
+            let next = limit.into_iter().fold(self.ask.min(self.search), Instant::min);
             proc::wait_for_lock(proc::Locked::Row, next.since(now));
             proc::check_interrupts();
         }
@@ -150,6 +113,7 @@ impl Wait {
             super::commit_errors::refuse_unless_online();
             self.ask = now.plus_us(ASK_AGAIN_US);
             send(missing, LockMessage::Ask(self.request));
+            self.overtake();
         }
         if self.search <= now {
             self.search = now.plus_us(timeouts::deadlock_us());
@@ -160,15 +124,6 @@ impl Wait {
     }
 }
 
-pub(super) fn raise_deadlock() -> ! {
-    report::error(
-        PgSqlErrorCode::ERRCODE_T_R_DEADLOCK_DETECTED,
-        "deadlock detected",
-        "This transaction and others on other nodes wait for each other.",
-        "Repeat the transaction.",
-    )
-}
-
 pub(super) fn raise_timeout(detail: &str) -> ! {
     report::error(
         PgSqlErrorCode::ERRCODE_LOCK_NOT_AVAILABLE,
@@ -176,12 +131,6 @@ pub(super) fn raise_timeout(detail: &str) -> ! {
         detail,
         "",
     )
-}
-
-fn send(nodes: NodeSet, message: LockMessage) {
-    if !nodes.is_empty() {
-        dmq::send_wire(nodes, &Wire::RowLock(message));
-    }
 }
 
 /// How many rows this session's transaction has locked.
@@ -253,65 +202,29 @@ pub fn take(from: NodeId, message: LockMessage) {
             }
         }
         LockMessage::Chase(search, request) => {
-            let blockers: Vec<usize> = shmem::row_locks(|locks| locks.followed(&request));
-            follow_behind(search, blockers);
+            deadlocks::follow(search, shmem::row_locks(|locks| locks.followed(&request)));
         }
-        LockMessage::ChaseApply(search, gid) => {
-            let worker = |note: &mut Note| note.worker;
-            let worker = shmem::node(|state| state.notes.get_mut(&gid).map(worker));
-            let Some(worker) = worker.filter(|procno| *procno != proc::NO_PROC) else { return };
-            follow(search, lockwait::blockers(worker).into_iter().map(|procno| procno as usize));
-        }
-        LockMessage::ChaseUsers(search, gate) => {
-            let Some(closer) = shmem::row_locks(|locks| locks.closer(gate)) else { return };
-            let blockers = lockwait::blockers(closer as proc::ProcNo);
-            follow(search, blockers.into_iter().map(|procno| procno as usize));
-        }
-        LockMessage::Open(gate) => shmem::row_locks(|locks| locks.open(gate)),
-        LockMessage::StepBack(gate) => {
-            if let Some(at) = shmem::row_locks(|locks| locks.asked_to_step_back(gate)) {
-                proc::wake(at as proc::ProcNo);
-            }
-        }
+        LockMessage::ChaseApply(search, gid) => deadlocks::follow_apply(search, &gid),
         LockMessage::ChaseSteps(search) => {
-            let blockers = lockwait::doing_steps().into_iter().flat_map(lockwait::blockers);
-            follow(search, blockers.map(|procno| procno as usize));
+            deadlocks::follow(
+                search,
+                lockwait::doing_steps().into_iter().map(|at| at as usize).collect(),
+            );
         }
-    }
-}
-
-/// Goes on with a search for a deadlock at these processes of this node, and at whom they wait for here.
-pub(super) fn follow_behind(search: Search, blockers: Vec<usize>) {
-    let waits = blockers.iter().map(|at| *at as proc::ProcNo);
-    let waits = waits.filter(|at| lockwait::is_waiting(*at)).flat_map(lockwait::blockers);
-    let waits: Vec<usize> = waits.map(|procno| procno as usize).collect();
-    follow(search, blockers.into_iter().chain(waits));
-}
-
-/// Goes on with a search for a deadlock at these processes of this node.
-fn follow(search: Search, procs: impl Iterator<Item = usize>) {
-    let mut seen = Vec::new();
-    for at in procs {
-        if seen.contains(&at) {
-            continue;
-        }
-        seen.push(at);
-        match shmem::row_locks(|locks| locks.found(at, search)) {
-            Found::Deadlock => proc::wake(at as proc::ProcNo),
-            Found::Wait(nodes, next) => send(nodes, next),
-            Found::Enough => {}
-            Found::NoWait if super::advisory::found(at, search) || search.hops == 0 => {}
-            Found::NoWait if lockwait::AwaitsSteps::since(at as proc::ProcNo).is_some() => {
-                let search = Search { hops: search.hops - 1, ..search };
-                send(shmem::other_members(), LockMessage::ChaseSteps(search));
+        LockMessage::ChaseUsers(search, locker) => deadlocks::follow_proxy(search, locker),
+        LockMessage::ChaseLocker(search, locker) => {
+            match shmem::row_locks(|locks| locks.locker(locker)) {
+                Some(at) => deadlocks::follow(search, vec![at]),
+                None => send(NodeSet::only(from), LockMessage::Gone(locker)),
             }
-            Found::NoWait => {
-                // Who commits waits for the votes of the others.
-                let announced = shmem::node(|state| state.backends.get(at)?.announced());
-                if let Some(gid) = announced {
-                    let search = Search { hops: search.hops - 1, ..search };
-                    send(shmem::other_members(), LockMessage::ChaseApply(search, gid));
-                }
+        }
+        LockMessage::Gone(locker) => {
+            let left = proxies::all().into_iter().filter(|one| one.proxy.locker.ticket == locker);
+            left.for_each(|one| proc::terminate_pid(one.pid));
+        }
+        LockMessage::StepBack(locker) => {
+            if let Some(at) = shmem::row_locks(|locks| locks.asked_to_step_back(locker)) {
+                proc::wake(at as proc::ProcNo);
             }
         }
     }

@@ -3,5 +3,5 @@
 
 pub mod advisory;
 pub mod for_update;
+pub mod proxies;
 pub mod row_wait;
-pub mod table_wait;

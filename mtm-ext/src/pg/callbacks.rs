@@ -3,7 +3,7 @@
 
 use super::bgworker::Kind;
 use mtm_core::{Gid, LocalXid, NodeId};
-use mtm_node::lock_manager::{Row, Strength, Ticket, Use};
+use mtm_node::lock_manager::{Row, Strength};
 use mtm_node::user::{Name, User};
 use mtm_paxos::commit::Decree;
 use std::sync::OnceLock;
@@ -36,10 +36,8 @@ pub struct Callbacks {
     pub locks_rows: fn() -> bool,
     /// Locks a row on all nodes.
     pub lock_row: fn(Row, Strength, Policy) -> Got,
-    /// A LOCK TABLE begins: the name of its gates on other nodes.
-    pub begin_gates: fn() -> Ticket,
-    /// Waits until no LOCK TABLE of another node keeps this session from using a table.
-    pub enter_table: fn(Use, Policy) -> Got,
+    /// This session has waited long for its proxies: searches for a deadlock.
+    pub search_users: fn(),
     /// How many rows this session's transaction has locked.
     pub rows_locked: fn() -> u32,
     /// Frees rows that it has locked since it had so many.

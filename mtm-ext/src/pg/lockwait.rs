@@ -74,58 +74,31 @@ pub fn wait_for_users(table: Oid, mode: i32) {
     unsafe { pg_sys::WaitForLockers(tag_of(table), mode, false) };
 }
 
-/// A transaction that has a lock on a table.
-#[derive(Clone, Copy, Debug)]
-pub struct User(pg_sys::VirtualTransactionId);
-
-impl User {
-    /// Those whose locks conflict with `mode`, prepared transactions among them. Inside a transaction.
-    pub fn all_of(table: Oid, mode: i32) -> Vec<Self> {
-        let (tag, mut count) = (tag_of(table), 0);
-        // SAFETY: inside a transaction; the array has so many elements, and is freed here.
-        unsafe {
-            let all = pg_sys::GetLockConflicts(&raw const tag, mode, &raw mut count);
-            let users = (0..count as usize).map(|at| Self(*all.add(at))).collect();
-            pg_sys::pfree(all.cast());
-            users
-        }
-    }
-
-    /// The slot of its process, and its number there; `None` if it is prepared or has ended.
-    pub fn process(self) -> Option<(ProcNo, u32)> {
-        let name = (compat::backend_of(self.0), self.0.localTransactionId);
-        // SAFETY: the process array lives as long as the server; numbers are read at once.
-        let at = unsafe {
-            let header = pg_sys::ProcGlobal;
-            (0..(*header).allProcCount as usize)
-                .find(|at| compat::virtual_transaction((*header).allProcs.add(*at)) == name)
-        };
-        Some((at? as ProcNo, name.1))
-    }
-
-    /// Whether it has ended. Inside a transaction, as [`wait_for_users`].
-    pub fn has_ended(self, wait: bool) -> bool {
-        shmem::node(|state| state.mine().outwaits = proc::my_pid());
-        // SAFETY: inside a transaction.
-        unsafe { pg_sys::VirtualXactLock(self.0, wait) }
-    }
+/// Slots of all processes that wait for a lock. Read without a lock: a hint.
+pub fn waiters() -> Vec<ProcNo> {
+    // SAFETY: a number that does not change while the server runs.
+    let count = unsafe { (*pg_sys::ProcGlobal).allProcCount };
+    (0..count.cast_signed()).filter(|procno| is_waiting(*procno)).collect()
 }
 
-/// Whether some process waits for a lock on the table that conflicts with `mode`. Read without a lock: a hint.
-pub fn is_wanted(table: u32, mode: u8) -> bool {
-    let wanted = tag_of(Oid::from(table));
-    let name = |tag: pg_sys::LOCKTAG| (tag.locktag_type, tag.locktag_field1, tag.locktag_field2);
-    // SAFETY: as in `is_outwaited`.
+/// The tables that the process with this pid has locked, and how. Inside a transaction.
+pub fn tables_of(pid: i32) -> Vec<(Oid, i32)> {
+    // SAFETY: a copy of the lock table with as many elements as it says, which is freed here.
     unsafe {
-        let header = pg_sys::ProcGlobal;
-        (0..(*header).allProcCount as usize).any(|i| {
-            let process = (*header).allProcs.add(i);
-            let lock = (&raw const (*process).waitLock).read_volatile();
-            let how = (&raw const (*process).waitLockMode).read_volatile();
-            !lock.is_null()
-                && name((&raw const (*lock).tag).read_volatile()) == name(wanted)
-                && conflicts_of(how) & 1 << mode != 0
-        })
+        let data = pg_sys::GetLockStatusData();
+        let all = core::slice::from_raw_parts((*data).locks, (*data).nelements as usize);
+        let is_table = |lock: &pg_sys::LockInstanceData| {
+            u32::from(lock.locktag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION
+        };
+        let mut tables = Vec::new();
+        for lock in all.iter().filter(|lock| lock.pid == pid && is_table(lock)) {
+            let modes = (1..=pg_sys::AccessExclusiveLock.cast_signed()).rev();
+            let held = modes.filter(|mode| lock.holdMask & 1 << mode != 0);
+            tables.extend(held.map(|mode| (Oid::from(lock.locktag.locktag_field2), mode)));
+        }
+        pg_sys::pfree((*data).locks.cast());
+        pg_sys::pfree(data.cast());
+        tables
     }
 }
 
@@ -139,7 +112,8 @@ pub fn excludes_writers(table: Oid) -> bool {
     (pg_sys::ShareLock..=pg_sys::AccessExclusiveLock).any(|mode| holds(table, mode.cast_signed()))
 }
 
-fn tag_of(table: Oid) -> pg_sys::LOCKTAG {
+/// The server's name for the lock of a table of this database.
+pub fn tag_of(table: Oid) -> pg_sys::LOCKTAG {
     pg_sys::LOCKTAG {
         // SAFETY: a variable of this process.
         locktag_field1: unsafe { pg_sys::MyDatabaseId }.to_u32(),
@@ -154,11 +128,7 @@ fn tag_of(table: Oid) -> pg_sys::LOCKTAG {
 /// Whether some process waits for one that this process holds: a lock, or its transaction's end.
 pub fn is_waited_for() -> bool {
     let me = proc::my_pid();
-    // SAFETY: a number that does not change while the server runs.
-    let count = unsafe { (*pg_sys::ProcGlobal).allProcCount };
-    (0..count.cast_signed())
-        .filter(|procno| is_waiting(*procno))
-        .any(|procno| direct_blockers(proc::pid_of(procno)).contains(&me))
+    waiters().into_iter().any(|procno| direct_blockers(proc::pid_of(procno)).contains(&me))
 }
 
 /// Whether somebody waits for the end of this process' transaction, whatever it does: who builds an
@@ -244,11 +214,22 @@ pub fn blockers(procno: ProcNo) -> Vec<ProcNo> {
     chain(procno).procs
 }
 
-/// The same, and who of them waits for prepared transactions.
+/// Those of them that it waits for directly.
+pub fn next_to(procno: ProcNo) -> Vec<ProcNo> {
+    let pids = if is_waiting(procno) { direct_blockers(proc::pid_of(procno)) } else { Vec::new() };
+    pids.into_iter().filter_map(slot_of).collect()
+}
+
+/// As [`blockers`], and who of them waits for prepared transactions.
 pub fn chain(procno: ProcNo) -> Chain {
+    chain_without(procno, [])
+}
+
+/// The same as if nobody waited for the processes with these pids.
+pub fn chain_without(procno: ProcNo, pids: impl IntoIterator<Item = i32>) -> Chain {
     let mut chain = Chain::default();
     let mut queue = vec![proc::pid_of(procno)];
-    let mut seen = queue.clone();
+    let mut seen: Vec<i32> = pids.into_iter().chain(queue.clone()).collect();
     while let Some(pid) = queue.pop() {
         let blockers = direct_blockers(pid);
         if blockers.contains(&0) {

@@ -16,6 +16,7 @@ pub mod connecting;
 pub mod control_file;
 mod dns;
 pub mod held_answer;
+pub mod lock_queue;
 pub mod lockwait;
 pub mod next_hook;
 pub mod parse;

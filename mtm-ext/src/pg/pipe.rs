@@ -140,13 +140,19 @@ pub fn more_waiting() -> bool {
     // SAFETY: the client's socket is open as long as the backend runs; one byte is looked at and
     // left there, without waiting.
     unsafe {
-        compat::has_buffered_input() || {
-            // The socket is Port's first field in every version (`libpq/libpq-be.h`).
-            let fd = *pg_sys::MyProcPort.cast::<core::ffi::c_int>();
-            let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
-            libc::recv(fd, (&raw mut byte).cast(), 1, flags) > 0
-        }
+        let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
+        compat::has_buffered_input() || libc::recv(socket(), (&raw mut byte).cast(), 1, flags) > 0
     }
+}
+
+/// Whether something has come to the client's socket, or the client has gone. For signal handlers, too.
+pub fn is_readable() -> bool {
+    super::proc::is_ready(super::proc::Interest { fd: socket(), read: true, write: false })
+}
+
+fn socket() -> core::ffi::c_int {
+    // SAFETY: in a backend with a client. The socket is Port's first field in every version (`libpq/libpq-be.h`).
+    unsafe { *pg_sys::MyProcPort.cast::<core::ffi::c_int>() }
 }
 
 thread_local! {

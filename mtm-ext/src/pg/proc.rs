@@ -95,21 +95,25 @@ pub struct Interest {
 /// Waits for this process' latch, a socket, or `timeout_us`; exits if the postmaster is dead.
 /// Timeouts are rounded up to milliseconds. Interrupts are the caller's duty.
 pub fn wait(interest: Option<Interest>, timeout_us: Option<u64>) -> Woken {
+    wait_as(pg_sys::PG_WAIT_EXTENSION, interest, timeout_us)
+}
+
+/// The same, with what `pg_stat_activity` shows meanwhile.
+fn wait_as(event: u32, interest: Option<Interest>, timeout_us: Option<u64>) -> Woken {
     let mut events = (pg_sys::WL_LATCH_SET | pg_sys::WL_EXIT_ON_PM_DEATH) as c_int;
     let mut timeout: c_long = -1;
     if let Some(us) = timeout_us {
         events |= pg_sys::WL_TIMEOUT as c_int;
         timeout = c_long::try_from(us.div_ceil(1000)).unwrap_or(c_long::MAX);
     }
-    let extension = pg_sys::PG_WAIT_EXTENSION;
     // SAFETY: MyLatch is this process' latch; the descriptor is open while `interest` is used.
     let got = unsafe {
         match interest {
-            None => pg_sys::WaitLatch(pg_sys::MyLatch, events, timeout, extension),
+            None => pg_sys::WaitLatch(pg_sys::MyLatch, events, timeout, event),
             Some(socket) => {
                 events |= if socket.read { pg_sys::WL_SOCKET_READABLE as c_int } else { 0 };
                 events |= if socket.write { pg_sys::WL_SOCKET_WRITEABLE as c_int } else { 0 };
-                pg_sys::WaitLatchOrSocket(pg_sys::MyLatch, events, socket.fd, timeout, extension)
+                pg_sys::WaitLatchOrSocket(pg_sys::MyLatch, events, socket.fd, timeout, event)
             }
         }
     } as u32;
@@ -146,6 +150,15 @@ pub fn wait_for_lock(what: Locked, timeout_us: u64) {
         pg_sys::WaitLatch(pg_sys::MyLatch, events as c_int, timeout, event);
         pg_sys::ResetLatch(pg_sys::MyLatch);
     }
+}
+
+/// Waits for this process' latch, a socket or `timeout_us`, for others to see as a wait for a table.
+pub fn wait_for_table(interest: Interest, timeout_us: u64) {
+    wait_as(
+        pg_sys::PG_WAIT_LOCK | pg_sys::LockTagType::LOCKTAG_RELATION,
+        Some(interest),
+        Some(timeout_us),
+    );
 }
 
 /// Whether a socket is ready for what is to be waited for, or is broken.
@@ -313,7 +326,11 @@ pub fn now() -> Instant {
 
 /// Ends the process in this slot, as `pg_terminate_backend` does.
 pub fn terminate(procno: ProcNo) {
-    let pid = pid_of(procno);
+    terminate_pid(pid_of(procno));
+}
+
+/// The same by the pid that its slot had a moment ago.
+pub fn terminate_pid(pid: i32) {
     if pid > 0 {
         // SAFETY: a signal to a process of this server, read from its slot.
         unsafe { libc::kill(pid, libc::SIGTERM) };

@@ -64,6 +64,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             statement_retry::ended(true);
             sequences::transaction_ended(true);
             ddl::concurrently::transaction_ended(true);
+            ddl::lock_holders::transaction_ended();
             (callbacks().rows_released)();
         }
         pg_sys::XactEvent::XACT_EVENT_PREPARE => {
@@ -73,6 +74,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             statement_retry::ended(false);
             unmark_replicable();
             sequences::transaction_ended(false);
+            ddl::lock_holders::transaction_ended();
             (callbacks().rows_released)();
         }
         pg_sys::XactEvent::XACT_EVENT_ABORT => {
@@ -85,6 +87,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             sequences::transaction_ended(false);
             notify::rolled_back();
             ddl::concurrently::transaction_ended(false);
+            ddl::lock_holders::transaction_ended();
             (callbacks().rows_released)();
         }
         _ => {}
@@ -94,7 +97,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
 #[pgrx::pg_guard]
 extern "C-unwind" fn subxact_event(
     event: pg_sys::SubXactEvent::Type,
-    _mine: pg_sys::SubTransactionId,
+    mine: pg_sys::SubTransactionId,
     _parent: pg_sys::SubTransactionId,
     _arg: *mut c_void,
 ) {
@@ -111,6 +114,7 @@ extern "C-unwind" fn subxact_event(
             notify::part_ended(true);
             large_objects::part_ended(true);
             custom_settings::part_rolled_back();
+            ddl::lock_holders::part_rolled_back(mine);
             (callbacks().part_ended)(true);
         }
         _ => {}
@@ -129,6 +133,7 @@ extern "C-unwind" fn resources_released(
         if is_commit {
             (callbacks().locks_released)();
         }
+        ddl::lock_holders::locks_released();
         (callbacks().advisory_released)();
     }
 }

@@ -4,6 +4,7 @@
 use super::spill::{self, Part, Rows};
 use super::{divergence, finish_prepared, open_transactions, replay_workers, two_phase_names};
 use crate::ddl::{self, apply_used};
+use crate::locks::proxies;
 use crate::pg::bgworker::{self, Caught};
 use crate::pg::shmem::{self, NodeState, WorkerSlot};
 use crate::pg::{pipe, proc, segment, sqlrun, wal, walwake, xact};
@@ -342,12 +343,15 @@ fn apply(
     crate::hook::commit::write_marker(gid);
     commit_record::mark_rows_of(origin);
     applier.begin();
+    proxies::call_watch();
     let mut schema_changed = false;
     let mut execute = |payload: &[u8]| {
         // A statement may roll back a part of what it does, see `release`.
         commit_record::mark_origin(mtm_core::Lsn(0));
         if !apply_used(payload) {
-            schema_changed = true;
+            if !core::mem::replace(&mut schema_changed, true) && ddl.is_some() {
+                proxies::take_over(gid);
+            }
             match ddl {
                 Some(ddl) => ddl(payload),
                 None => bgworker::raise("55P03", "left to an apply worker", ""),

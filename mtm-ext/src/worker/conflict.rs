@@ -10,6 +10,7 @@
 //! may come from one node. See [`Circles`].
 
 use super::{finish_prepared, resolver};
+use crate::locks::proxies;
 use crate::pg::lockwait;
 use crate::pg::proc;
 use crate::pg::shmem::{self, Contested};
@@ -51,7 +52,7 @@ pub fn look(busy: impl Iterator<Item = (Gid, Instant)>) {
         if !lockwait::is_waiting(worker) {
             continue;
         }
-        let blockers = lockwait::blockers(worker);
+        let blockers = proxies::chain(worker).procs;
         if !decide_between(&gid, worker, &blockers) && now.since(since) >= CIRCLE_US {
             proc::wake(shmem::header().resolver.load(Ordering::Acquire));
         }
@@ -116,7 +117,7 @@ fn judge_apply(
     since: Instant,
     prepared: &mut BTreeMap<i32, Vec<Gid>>,
 ) {
-    let chain = lockwait::chain(worker);
+    let chain = proxies::chain(worker);
     // Those sessions may wait for what this transaction has locked on their nodes. It is the one to go: a
     // statement CONCURRENTLY would leave an invalid index behind.
     let mut steps = chain.procs.iter().filter_map(|blocker| lockwait::AwaitsSteps::since(*blocker));
@@ -205,7 +206,7 @@ fn decide_between(theirs: &Gid, worker: proc::ProcNo, blockers: &[proc::ProcNo])
         let Some(ours) = announced(*blocker) else { continue };
         // Some locks are held for a moment only, as that for a new page: it may have been announced
         // after it let go of one.
-        if !lockwait::blockers(worker).contains(blocker) {
+        if !proxies::chain(worker).procs.contains(blocker) {
             continue;
         }
         let theirs_wins = judge(*theirs, ours) == Verdict::AbortHolder;

@@ -12,6 +12,7 @@ mod health;
 mod inbox;
 mod monitor;
 mod open_transactions;
+mod proxy_watch;
 mod receiver;
 mod reconnect;
 mod recovery;
@@ -50,6 +51,7 @@ pub fn init() {
 /// Runs a worker to its end.
 pub fn run(kind: Kind) {
     wait_for_no_standby();
+    crate::locks::proxies::set_passing(true);
     match kind {
         Kind::Monitor => monitor::run(),
         Kind::Campaigner => campaigner::run(),

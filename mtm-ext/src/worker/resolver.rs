@@ -1,7 +1,7 @@
 //! mtm-resolver: ends prepared transactions that no apply worker has, makes way for what recovery
-//! replays, and ends circles of waiting that no server sees whole.
+//! replays, looks after proxies, and ends circles of waiting that no server sees whole.
 
-use super::{catalog_locks, conflict, finish_prepared, open_transactions, replayers};
+use super::{catalog_locks, conflict, finish_prepared, open_transactions, proxy_watch, replayers};
 use crate::pg::shmem;
 use crate::pg::{bgworker, lockwait, pipe, proc, sqlrun, xact};
 use crate::{machine, user_two_phase};
@@ -33,6 +33,7 @@ pub fn run() {
 fn serve() {
     let mut waiting = BTreeMap::new();
     let mut circles = conflict::Circles::default();
+    let mut proxies = proxy_watch::Watch::default();
     bgworker::finish_before_end();
     loop {
         // A replay that brings to its end what it has begun may need this process.
@@ -42,7 +43,7 @@ fn serve() {
         bgworker::handle_signals();
         finish_prepared::orphans();
         make_way(&mut waiting);
-        let soon = circles.untangle();
+        let soon = proxies.look().into_iter().chain(circles.untangle()).min();
         open_transactions::note_left();
         catalog_locks::keep_free();
         let replays = replayers::replayer().is_some();

@@ -111,7 +111,7 @@ fn run(a: &Arena, race: &Race, other: usize) -> Result<Option<String>> {
 fn run_after(a: &Arena, first: &str, race: &Race, other: usize) -> Result<Option<SqlError>> {
     reset(a)?;
     a.run(1, &format!("SET search_path = sr; {}", race.before))?;
-    let (open, meanwhile) = (a.on(2)?, a.on(other)?);
+    let (open, meanwhile) = (a.by_votes(2)?, a.on(other)?);
     // It may have to wait for the open transaction, as on one server: then that one has no race to lose.
     meanwhile.run("SET lock_timeout = '1s'")?;
     for session in [&open, &meanwhile] {
@@ -291,7 +291,7 @@ fn rights_by_default(a: &Arena) -> Result<()> {
     // Rights travel as text, in which a role's name may look like the end of one.
     let odd = r#""sr_"",\ =/{""#;
     a.run(1, &format!("CREATE ROLE {odd}; ALTER DEFAULT PRIVILEGES IN SCHEMA sr GRANT SELECT ON TABLES TO {odd}, sr_one"))?;
-    let open = a.on(2)?;
+    let open = a.by_votes(2)?;
     open.run("BEGIN; CREATE TABLE sr.t (a int)")?;
     a.run(1, &format!("ALTER DEFAULT PRIVILEGES IN SCHEMA sr REVOKE ALL ON TABLES FROM {odd}"))?;
     open.run("COMMIT")?;
@@ -391,7 +391,7 @@ fn one_name_for_two_tables_that_both_change(a: &Arena) -> Result<()> {
     {
         reset(a)?;
         a.run(1, "CREATE SCHEMA sr_other; CREATE TABLE sr_other.t AS SELECT 1 AS a")?;
-        let open = a.on(2)?;
+        let open = a.by_votes(2)?;
         open.run(&format!("SET search_path = sr, sr_other; BEGIN; {first}"))?;
         a.run(1, "CREATE TABLE sr.t AS SELECT 10 AS a")?;
         open.run(both)?;

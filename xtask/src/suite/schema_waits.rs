@@ -4,6 +4,7 @@
 use super::arena::{Arena, is_retryable};
 use super::checks;
 use super::failover::all_online;
+use super::row_waits::while_waits;
 use crate::session::{Session, SqlError};
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
@@ -18,7 +19,7 @@ checks!("schema_waits":
     for_several_nodes_at_once,
     for_a_change_of_another_node,
     rows_that_refer_to_a_changed_table,
-    writers_go_on_meanwhile,
+    writers_go_on_without_row_locks,
     no_longer_than_lock_timeout,
     no_longer_than_statement_timeout,
     until_it_is_cancelled,
@@ -37,11 +38,12 @@ fn writer(a: &Arena, node: usize, sql: &str) -> Result<Session> {
     Ok(session)
 }
 
-/// Who waits on a node for the end of a transaction that uses the table.
+/// Who waits on a node for the table, or for the end of a transaction that uses it.
 fn waiting(table: &str) -> String {
     format!(
-        "SELECT count(*) FROM pg_locks w JOIN pg_locks h ON h.granted AND h.virtualtransaction = w.virtualxid \
-         WHERE w.locktype = 'virtualxid' AND NOT w.granted AND h.relation = to_regclass('{table}')"
+        "SELECT count(*) FROM pg_locks w JOIN pg_locks h ON h.granted \
+           AND (h.virtualtransaction = w.virtualxid OR h.relation = w.relation) \
+         WHERE NOT w.granted AND h.relation = to_regclass('{table}')"
     )
 }
 
@@ -265,7 +267,7 @@ fn for_several_nodes_at_once(a: &Arena) -> Result<()> {
 fn for_a_change_of_another_node(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE sw_two(id int PRIMARY KEY, v int); INSERT INTO sw_two VALUES (1, 1)")?;
     let open = writer(a, 3, "ALTER TABLE sw_two ADD COLUMN a int")?;
-    during(a, (2, 3), "ALTER TABLE sw_two ADD COLUMN b int", "sw_two", || {
+    while_waits(a, 2, &a.on(2)?, "ALTER TABLE sw_two ADD COLUMN b int", || {
         open.run("UPDATE sw_two SET a = 2; COMMIT")?;
         Ok(())
     })??;
@@ -298,11 +300,12 @@ fn is_free(a: &Arena, table: &str) -> Result<()> {
     Ok(())
 }
 
-/// While it waits for another node it keeps nobody out.
-fn writers_go_on_meanwhile(a: &Arena) -> Result<()> {
+/// Then it keeps nobody out while it waits for another node.
+fn writers_go_on_without_row_locks(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE sw_on(id int PRIMARY KEY, v int); INSERT INTO sw_on VALUES (1, 1)")?;
     let open = writer(a, 2, "INSERT INTO sw_on VALUES (2, 2)")?;
-    during(a, (1, 2), "ALTER TABLE sw_on ADD COLUMN n int", "sw_on", || {
+    let change = "SET multimaster.row_locks = off; ALTER TABLE sw_on ADD COLUMN n int";
+    during(a, (1, 2), change, "sw_on", || {
         is_free(a, "sw_on")?;
         open.run("COMMIT")?;
         Ok(())
@@ -375,7 +378,8 @@ fn until_it_is_cancelled(a: &Arena) -> Result<()> {
 /// The writer on node 2 needs, at COMMIT, a table that the change's transaction has locked before.
 fn not_for_who_waits_for_it(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE sw_a(id int PRIMARY KEY, v int); CREATE TABLE sw_b(id int PRIMARY KEY, v int)")?;
-    let change = writer(a, 1, "ALTER TABLE sw_a ADD COLUMN n int")?;
+    let change =
+        writer(a, 1, "SET multimaster.row_locks = off; ALTER TABLE sw_a ADD COLUMN n int")?;
     let open = writer(a, 2, "INSERT INTO sw_b VALUES (1, 1); INSERT INTO sw_a VALUES (1, 1)")?;
     one_at_most_loses(
         || change.run("ALTER TABLE sw_b ADD COLUMN n int; COMMIT").map(drop),
@@ -412,59 +416,57 @@ fn one_at_most_loses(
     Ok(())
 }
 
-/// All nodes write without a pause: there is always somebody to wait for. Who loses is told to try again.
+/// All nodes write without a pause, and change the table in turns. Nobody is refused.
 fn not_for_ever_under_load(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE sw_load(id int PRIMARY KEY, v int)")?;
     let ends = &AtomicBool::new(false);
     let write = |id: usize, n: usize| -> Result<usize> {
         let session = a.on(id)?.patience(SOON);
         let row = 10 * id + n;
-        retried(&session, &format!("INSERT INTO sw_load VALUES ({row}, 0)"))?;
+        session.run(&format!("INSERT INTO sw_load VALUES ({row}, 0)"))?;
         let mut written = 0;
         while !ends.load(Ordering::Relaxed) {
             let update = format!("UPDATE sw_load SET v = v + 1 WHERE id = {row}");
-            retried(&session, &format!("BEGIN; {update}; {update}; COMMIT"))?;
+            session.run(&format!("BEGIN; {update}; {update}; COMMIT"))?;
             written += 2;
         }
         Ok(written)
     };
+    let change = |node: usize| -> Result<()> {
+        let session = a.on(node)?.patience(SOON);
+        for change in [
+            "ALTER TABLE sw_load ADD COLUMN n# int",
+            "CREATE INDEX sw_load_# ON sw_load(v)",
+            "ALTER TABLE sw_load ADD CONSTRAINT c# CHECK (v >= 0)",
+            "DROP INDEX sw_load_#",
+            "BEGIN; ALTER TABLE sw_load ADD m# int; UPDATE sw_load SET m# = v; ALTER TABLE sw_load DROP n#; COMMIT",
+            "ALTER TABLE sw_load ALTER m# TYPE bigint",
+        ] {
+            let change = change.replace('#', &node.to_string());
+            session.run(&change).with_context(|| change)?;
+        }
+        Ok(())
+    };
     std::thread::scope(|scope| {
-        let write = &write;
+        let (write, change) = (&write, &change);
         let writers: Vec<_> = a
             .ids()
             .into_iter()
             .flat_map(|id| (0..2).map(move |n| (id, n)))
             .map(|(id, n)| scope.spawn(move || write(id, n)))
             .collect();
-        let changed = (0..12).try_for_each(|round| {
-            let session = a.on(round % 3 + 1)?.patience(SOON);
-            let change = match round % 4 {
-                0 => format!("ALTER TABLE sw_load ADD COLUMN n{round} int"),
-                1 => format!("CREATE INDEX sw_load_{round} ON sw_load(v)"),
-                2 => format!("ALTER TABLE sw_load ADD CONSTRAINT c{round} CHECK (v >= 0)"),
-                _ => format!("DROP INDEX sw_load_{}", round - 2),
-            };
-            retried(&session, &change).with_context(|| format!("round {round}: {change}"))
-        });
+        let changers: Vec<_> =
+            a.ids().into_iter().map(|id| scope.spawn(move || change(id))).collect();
+        let changed: Vec<_> =
+            changers.into_iter().map(|one| one.join().expect("no panic")).collect();
         ends.store(true, Ordering::Relaxed);
         let mut sum = 0;
         for writer in writers {
             sum += writer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         }
-        changed?;
+        changed.into_iter().collect::<Result<()>>()?;
         a.expect("SELECT sum(v) FROM sw_load", &sum.to_string())
     })
-}
-
-fn retried(session: &Session, sql: &str) -> Result<()> {
-    for _ in 0..50 {
-        match session.run(sql) {
-            Ok(_) => return Ok(()),
-            Err(error) if is_retryable(&error) => drop(session.run("ROLLBACK")),
-            Err(error) => return Err(error.into()),
-        }
-    }
-    anyhow::bail!("it lost fifty times")
 }
 
 /// The change goes on with those who are left.

@@ -1,4 +1,5 @@
-//! LOCK TABLE keeps the statements of other nodes out, as on one server. Each check passes there, too (`--plain`).
+//! LOCK TABLE and schema changes keep the statements of other nodes out, as on one server. Each check passes there, too
+//! (`--plain`).
 
 use super::arena::{Arena, flat};
 use super::checks;
@@ -16,7 +17,11 @@ checks!("table_locks":
     savepoints_and_partitions,
     deadlocks_end,
     who_is_waited_for_locks_first,
-    readers_let_the_lockers_schema_change_through,
+    who_has_waited_finds_the_new_definition,
+    who_is_waited_for_goes_first_in_a_circle,
+    timeouts_leave_earlier_locks,
+    nobody_waits_for_who_may_not_change,
+    locks_end_with_their_node_or_proxy,
     lockers_among_writers,
     one_name_from_two_nodes,
 );
@@ -147,6 +152,14 @@ fn deadlocks_end(a: &Arena) -> Result<()> {
     for [has, other_has, wants, other_wants] in [
         ["LOCK tl_left", "LOCK tl_right", right, left],
         ["LOCK tl_left", right, "LOCK tl_right", left],
+        [
+            "ALTER TABLE tl_left ADD w int",
+            "TRUNCATE tl_right",
+            "SELECT FROM tl_right",
+            "SELECT FROM tl_left",
+        ],
+        [left, right, "ALTER TABLE tl_right ADD w int", "CREATE INDEX ON tl_left(v)"],
+        ["TRUNCATE tl_left", right, right, left],
         ["SELECT FROM tl_left", "SELECT FROM tl_left", "LOCK tl_left", "LOCK tl_left"],
     ] {
         one.run(&format!("BEGIN; {has}"))?;
@@ -178,17 +191,139 @@ fn who_is_waited_for_locks_first(a: &Arena) -> Result<()> {
     commit(&one)
 }
 
-/// The reader has its own node's lock while it waits, and the change needs the table there.
-fn readers_let_the_lockers_schema_change_through(a: &Arena) -> Result<()> {
+fn who_has_waited_finds_the_new_definition(a: &Arena) -> Result<()> {
     table(a, "tl_change")?;
     let (one, two) = (a.on(1)?, a.on(2)?);
-    one.run("BEGIN; LOCK tl_change")?;
-    let got = while_waits(a, 2, &two, "SELECT count(*) FROM tl_change", || {
-        one.run("ALTER TABLE tl_change ADD COLUMN w int")?;
-        commit(&one)
-    })??;
-    ensure!(flat(&got) == "10", "{}", flat(&got));
-    a.expect("SELECT count(*), count(w) FROM tl_change", "10,0")
+    two.run("PREPARE adds AS INSERT INTO tl_change VALUES ($1, 0) RETURNING tl_change::text; EXECUTE adds(11)")?;
+    for (change, sql, expected) in [
+        (
+            "ALTER TABLE tl_change ADD w int DEFAULT 7",
+            "SELECT * FROM tl_change WHERE id = 1",
+            "1,0,7",
+        ),
+        ("ALTER TABLE tl_change ALTER w SET DEFAULT 8", "EXECUTE adds(12)", "(12,0,8)"),
+        ("CREATE UNIQUE INDEX ON tl_change(w) WHERE id > 11", "EXECUTE adds(13)", "23505"),
+        ("TRUNCATE tl_change", "UPDATE tl_change SET v = 1 RETURNING id", ""),
+        (
+            "ALTER TABLE tl_change RENAME TO tl_changed; CREATE TABLE tl_change(id int PRIMARY KEY, v text DEFAULT 'new')",
+            "INSERT INTO tl_change VALUES (1) RETURNING v",
+            "new",
+        ),
+        ("DROP TABLE tl_change", "INSERT INTO tl_change VALUES (2)", "42P01"),
+    ] {
+        one.run(&format!("BEGIN; {change}"))?;
+        let got = while_waits(a, 2, &two, &format!("BEGIN; {sql}"), || commit(&one))?;
+        let got = got.map_or_else(|error| error.state, |rows| flat(&rows));
+        ensure!(got == expected, "{sql} after {change}: {got}");
+        commit(&two)?;
+    }
+    Ok(())
+}
+
+/// The change waits for a user of the table, who waits for a row of somebody who stands in line behind the change.
+fn who_is_waited_for_goes_first_in_a_circle(a: &Arena) -> Result<()> {
+    table(a, "tl_soft")?;
+    table(a, "tl_soft_row")?;
+    let row = "UPDATE tl_soft_row SET v = v + 1 WHERE id = 1";
+    // The change waits on another node, and on its own.
+    for uses in [3, 1] {
+        let (changer, behind, user) = (a.on(1)?, a.on(2)?, a.on(uses)?);
+        behind.run(&format!("BEGIN; {row}"))?;
+        user.run("BEGIN; UPDATE tl_soft SET v = v + 1 WHERE id = 1")?;
+        while_waits(a, uses, &user, &format!("{row}; COMMIT"), || {
+            while_waits(a, 1, &changer, &format!("ALTER TABLE tl_soft ADD w{uses} int"), || {
+                let locks = "SELECT count(*) > 0 FROM pg_locks WHERE relation = 'tl_soft'::regclass \
+                             AND mode = 'AccessExclusiveLock'";
+                until("the change is in line", Duration::from_secs(20), || {
+                    Ok((a.ask(2, locks)? == "t").then_some(()))
+                })?;
+                behind.run("UPDATE tl_soft SET v = v + 1 WHERE id = 2")?;
+                commit(&behind)
+            })??;
+            Ok(())
+        })??;
+    }
+    a.expect("SELECT sum(v), count(w1), count(w3) FROM tl_soft", "4,0,0")
+}
+
+/// Migrations give up and try again, so that nobody stands in line for long.
+fn timeouts_leave_earlier_locks(a: &Arena) -> Result<()> {
+    table(a, "tl_kept")?;
+    table(a, "tl_used")?;
+    let (one, two, three) = (a.on(1)?, a.on(2)?, a.on(3)?);
+    two.run("BEGIN; SELECT FROM tl_used")?;
+    one.run("BEGIN; SET LOCAL lock_timeout = '100ms'; ALTER TABLE tl_kept ADD w int; SAVEPOINT s")?;
+    let error = one.refused("ALTER TABLE tl_used ADD w int")?;
+    ensure!(error.state == "55P03", "{error}");
+    one.run("ROLLBACK TO s")?;
+    for node in [2, 3] {
+        a.run(node, "SET lock_timeout = '10s'; UPDATE tl_used SET v = 1")?;
+        let error = a.on(node)?.refused("BEGIN; LOCK tl_kept IN ACCESS SHARE MODE NOWAIT")?;
+        ensure!(error.state == "55P03", "{error}");
+    }
+    commit(&two)?;
+    one.run("SET LOCAL lock_timeout = 0; ALTER TABLE tl_used ADD w int")?;
+    while_waits(a, 3, &three, "UPDATE tl_used SET w = 1", || commit(&one))??;
+    a.expect("SELECT sum(w) FROM tl_used", "10")
+}
+
+/// The server refuses such a statement only when it has waited.
+fn nobody_waits_for_who_may_not_change(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE ROLE tl_nobody; CREATE TYPE tl_kind AS ENUM ('a');
+         CREATE TABLE tl_others(id int PRIMARY KEY, k tl_kind)",
+    )?;
+    let (stranger, user) = (a.on(1)?, a.on(2)?);
+    stranger.run("SET ROLE tl_nobody")?;
+    for change in
+        ["DROP TYPE tl_kind CASCADE", "ALTER TABLE tl_others ADD w int", "TRUNCATE tl_others"]
+    {
+        user.run("BEGIN; SELECT FROM tl_others")?;
+        let ended = std::sync::atomic::AtomicBool::new(false);
+        let order = std::sync::atomic::Ordering::Relaxed;
+        let (error, looked) = Arena::both(
+            || stranger.refused(change).inspect(|_| ended.store(true, order)),
+            || {
+                let waits = "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted";
+                until("it waits or is refused", Duration::from_secs(20), || {
+                    Ok((ended.load(order) || a.ask(2, waits)? == "t").then_some(()))
+                })?;
+                let free = |node| {
+                    a.run(node, "BEGIN; LOCK tl_others IN ACCESS SHARE MODE NOWAIT").map(drop)
+                };
+                free(2).and(free(3)).and(commit(&user))
+            },
+        );
+        looked?;
+        let error = error?;
+        ensure!(error.state == "42501", "{change}: {error}");
+    }
+    Ok(())
+}
+
+fn locks_end_with_their_node_or_proxy(a: &Arena) -> Result<()> {
+    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+        return Ok(());
+    }
+    table(a, "tl_lost")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    let proxy = "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE relation = 'tl_lost'::regclass AND granted";
+    one.run("BEGIN; ALTER TABLE tl_lost ADD w int")?;
+    while_waits(a, 2, &two, "SELECT FROM tl_lost", || a.run(2, proxy).map(drop))??;
+    commit(&one)?;
+    one.run("BEGIN; ALTER TABLE tl_lost ADD x int")?;
+    let frozen = a.cluster.node(1)?;
+    let read = while_waits(a, 2, &two, "SELECT * FROM tl_lost WHERE id = 1", || {
+        frozen.freeze();
+        Ok(())
+    });
+    frozen.thaw();
+    drop(one);
+    super::failover::all_online(a)?;
+    let read = flat(&read??);
+    ensure!(read == "1,0,~", "{read}");
+    Ok(())
 }
 
 /// What such locks are for: nothing comes between a locker's two looks, and nobody is refused.

@@ -26,11 +26,13 @@ pub enum LockMessage {
     ChaseApply(Search, Gid),
     /// It waits for whoever keeps the receiver from doing its part of a statement CONCURRENTLY.
     ChaseSteps(Search),
-    /// It waits for those who use the tables behind this gate.
+    /// It waits for those whom the proxy of this locker waits for.
     ChaseUsers(Search, Ticket),
-    /// The locker with this gate has its tables no more.
-    Open(Ticket),
-    /// One of those whom the locker with this gate waits for wants to lock a table before it.
+    /// It waits for a proxy of this locker.
+    ChaseLocker(Search, Ticket),
+    /// The transaction of this locker has ended: a proxy that is still there has not heard of it.
+    Gone(Ticket),
+    /// One of those whom this locker waits for wants to lock a table before it.
     StepBack(Ticket),
 }
 
@@ -125,18 +127,23 @@ impl LockMessage {
                 w.u8(b's');
                 search.encode(&mut w);
             }
-            Self::ChaseUsers(search, gate) => {
+            Self::ChaseUsers(search, locker) => {
                 w.u8(b'u');
                 search.encode(&mut w);
-                gate.encode(&mut w);
+                locker.encode(&mut w);
             }
-            Self::Open(gate) => {
+            Self::ChaseLocker(search, locker) => {
+                w.u8(b'l');
+                search.encode(&mut w);
+                locker.encode(&mut w);
+            }
+            Self::Gone(locker) => {
                 w.u8(b'o');
-                gate.encode(&mut w);
+                locker.encode(&mut w);
             }
-            Self::StepBack(gate) => {
+            Self::StepBack(locker) => {
                 w.u8(b'y');
-                gate.encode(&mut w);
+                locker.encode(&mut w);
             }
         }
     }
@@ -158,7 +165,8 @@ impl LockMessage {
             b'v' => Self::ChaseApply(Search::decode(&mut r)?, Gid::decode(&mut r)?),
             b's' => Self::ChaseSteps(Search::decode(&mut r)?),
             b'u' => Self::ChaseUsers(Search::decode(&mut r)?, Ticket::decode(&mut r)?),
-            b'o' => Self::Open(Ticket::decode(&mut r)?),
+            b'l' => Self::ChaseLocker(Search::decode(&mut r)?, Ticket::decode(&mut r)?),
+            b'o' => Self::Gone(Ticket::decode(&mut r)?),
             b'y' => Self::StepBack(Ticket::decode(&mut r)?),
             _ => return Err(unknown),
         };

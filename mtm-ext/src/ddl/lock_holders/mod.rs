@@ -1,22 +1,28 @@
-//! A schema change waits for lock holders on other nodes first (specs/adr/0311).
+//! A schema change waits for lock holders on other nodes first, and keeps later ones out.
 //!
-//! Sessions on the other members wait for them and hold nothing, so nobody waits for the change meanwhile.
-//! Then the statement takes its locks here, as on one server. Whoever comes to the table on another node
-//! after the wait meets the change at COMMIT, where the rules for conflicts decide.
+//! Proxies take its locks there (specs/adr/0315). Where that cannot be, sessions on the other members only wait for them
+//! and hold nothing (specs/adr/0311): whoever comes to the table after the wait meets the change at COMMIT, where the rules
+//! for conflicts decide. Then the statement takes its locks here, as on one server.
 
 mod dependents;
-mod lock_table;
+mod links;
+mod locker;
 mod new_names;
 mod objects;
 mod on_peer;
+mod orders;
+mod proxy;
 mod sessions;
 mod table_names;
 mod tables;
 
+pub(super) use locker::statement_ended;
+pub(crate) use locker::{commits, locks_released, part_rolled_back, transaction_ended};
 pub(super) use objects::{lock_enums_of, lock_shared};
 pub(crate) use on_peer::await_users;
+pub(crate) use proxy::serve as serve_as_proxy;
 
-use crate::pg::callbacks::callbacks;
+use crate::pg::callbacks::{Policy, callbacks};
 use crate::pg::parse::{bytes, tag};
 use crate::pg::{lockwait, proc, session, shmem, timeouts};
 use core::cell::RefCell;
@@ -49,30 +55,34 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
     // SAFETY: the caller's promise.
     let tables = unsafe {
         new_names::lock(stmt);
-        tables::Tables::of(stmt).0
+        tables::Tables::of(stmt)
     };
     // SAFETY: read as what its tag says.
-    if let Some(lock) = unsafe { (tag(stmt) == NodeTag::T_LockStmt).then(|| &*stmt.cast()) } {
-        return lock_table::lock(lock, &tables);
+    let lock =
+        unsafe { (tag(stmt) == NodeTag::T_LockStmt).then(|| &*stmt.cast::<pg_sys::LockStmt>()) };
+    // What is done CONCURRENTLY takes its locks on each node itself.
+    if locker::is_on() && !tables.are_beside_writers {
+        let nowait = lock.is_some_and(|lock| lock.nowait);
+        return locker::lock(tables.all, if nowait { Policy::Ask } else { Policy::Wait });
     }
     // Writers of other nodes wait for this transaction already where it has such a lock.
     let places: Vec<Place> = tables
+        .all
         .into_iter()
-        .filter(|(table, _)| !lockwait::excludes_writers(*table))
-        .map(|(table, mode)| place(table, mode))
+        .filter(|table| !lockwait::excludes_writers(table.oid))
+        .map(|table| place(table.oid, table.mode))
         .collect();
-    if places.is_empty() {
+    if places.is_empty() || lock.is_some() {
         return;
     }
-    let payload = table_names::encode(&places, None);
+    let payload = table_names::encode(&places);
     let start = proc::now();
-    let is_waited_for = || lockwait::is_waited_for() || (callbacks().rows_waited_for)();
     // After an ERROR the connections close, and their sessions end.
     let mut sessions = SESSIONS.take();
     for _ in 0..ROUNDS {
         let begun = proc::now();
         sessions.begin(shmem::other_members(), &payload);
-        if !wait(&mut sessions, start, is_waited_for, || false) {
+        if !wait(&mut sessions, start) {
             return;
         }
         if proc::now().since(begun) < SHORT_US {
@@ -116,14 +126,12 @@ fn place(table: Oid, mode: i32) -> Place {
     Place { schema, name, mode: mode as u8 }
 }
 
-/// `false` if there is no point in waiting any longer: then the rules for conflicts decide. Also if it
-/// `is_to_stop`.
-fn wait(
-    sessions: &mut Sessions,
-    start: Instant,
-    is_waited_for: impl Fn() -> bool,
-    is_to_stop: impl Fn() -> bool,
-) -> bool {
+fn serves() -> bool {
+    shmem::node(|state| state.node().is_some_and(|node| node.serves()))
+}
+
+/// `false` if there is no point in waiting any longer: then the rules for conflicts decide.
+fn wait(sessions: &mut Sessions, start: Instant) -> bool {
     let mut next_look = proc::now().plus_us(timeouts::deadlock_us());
     while let Some((node, interest)) = sessions.next(shmem::other_members()) {
         let now = proc::now();
@@ -131,17 +139,14 @@ fn wait(
         if left == Some(0) {
             expire(node);
         }
-        if is_to_stop() {
-            return false;
-        }
         // On the wrong side of a broken network nobody can be waited for.
-        if !shmem::node(|state| state.node().is_some_and(|node| node.serves())) {
+        if !serves() {
             return false;
         }
         // Whom this transaction waits for may wait for what it holds from earlier statements. No server
         // sees that circle whole, but each such one has somebody here who waits for this process.
         if now >= next_look {
-            if is_waited_for() {
+            if lockwait::is_waited_for() || (callbacks().rows_waited_for)() {
                 return false;
             }
             next_look = now.plus_us(timeouts::deadlock_us());

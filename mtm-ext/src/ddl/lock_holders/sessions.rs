@@ -8,16 +8,15 @@ use core::fmt::Write;
 use mtm_core::{Instant, NodeId, NodeSet};
 
 /// A session without work ends after this time; the statement below says twice of it.
-const IDLE_US: u64 = 5_000_000;
+pub(super) const IDLE_US: u64 = 5_000_000;
 /// How long a node may take to answer before its users are not waited for, in seconds.
 const PATIENCE_S: i32 = 3;
 
 /// Ends the session soon after this one, also while it waits. That is no news for the log.
-const PREPARE: &str = concat!(
-    "SET log_min_messages = panic; SET client_connection_check_interval = '500ms'; \
-     SET statement_timeout = 0; SET lock_timeout = 0; SET idle_session_timeout = '10s'; ",
-    known_from_library!("PROCEDURE pg_temp.mtm_await_users(bytea)", "await_users_wrapper")
-);
+const SETTINGS: &str = "SET log_min_messages = panic; SET client_connection_check_interval = '500ms'; \
+     SET statement_timeout = 0; SET lock_timeout = 0; SET idle_session_timeout = '10s'; ";
+const PREPARE: &str =
+    known_from_library!("PROCEDURE pg_temp.mtm_await_users(bytea)", "await_users_wrapper");
 
 struct Session {
     node: NodeId,
@@ -31,7 +30,6 @@ struct Session {
 #[derive(Default)]
 pub(super) struct Sessions {
     all: Vec<Session>,
-    were_refused: bool,
 }
 
 impl Sessions {
@@ -45,7 +43,7 @@ impl Sessions {
         self.all.retain(|session| proc::now().since(session.used) < IDLE_US);
         for node in members.iter() {
             if !self.all.iter().any(|session| session.node == node)
-                && let Ok(conn) = connect(node)
+                && let Ok(conn) = connect(node, PREPARE)
             {
                 self.all.push(Session { node, conn, waits: false, used: proc::now() });
             }
@@ -61,19 +59,9 @@ impl Sessions {
     /// gone with it.
     pub(super) fn next(&mut self, members: NodeSet) -> Option<(NodeId, Interest)> {
         self.all.retain(|session| members.contains(session.node));
-        self.all.retain_mut(|session| {
-            let looked = session.look();
-            self.were_refused |=
-                matches!(&looked, Err(ConnError::Server { sqlstate, .. }) if sqlstate == "55P03");
-            looked.is_ok()
-        });
+        self.all.retain_mut(|session| session.look().is_ok());
         let waits = self.all.iter().find(|session| session.waits)?;
         Some((waits.node, Interest { fd: waits.conn.fd(), read: true, write: false }))
-    }
-
-    /// Whether one of them has found users that it was not to wait for.
-    pub(super) const fn were_refused(&self) -> bool {
-        self.were_refused
     }
 }
 
@@ -93,11 +81,12 @@ impl Session {
     }
 }
 
-fn connect(node: NodeId) -> Result<Conn, ConnError> {
+/// Opens a session, and runs `prepare` in it.
+pub(super) fn connect(node: NodeId, prepare: &str) -> Result<Conn, ConnError> {
     let keywords = [("application_name", session::ADMIN)];
     let timeout = guc::connect_timeout_s(1).cast_signed().min(PATIENCE_S);
     let mut conn = Conn::connect(&shmem::conninfo(node), &keywords, timeout)?;
     conn.limit_waits(Some(PATIENCE_S as u64 * 1_000_000));
-    conn.query(PREPARE, &[])?;
+    conn.query(&[SETTINGS, prepare].concat(), &[])?;
     Ok(conn)
 }

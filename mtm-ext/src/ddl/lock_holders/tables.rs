@@ -16,9 +16,23 @@ const INDEX: i32 = pg_sys::ShareLock.cast_signed();
 /// The lock of what is done CONCURRENTLY: it keeps other changes away, and no writer.
 const CHANGES: i32 = pg_sys::ShareUpdateExclusiveLock.cast_signed();
 
-/// Tables in no order, each with its strongest lock.
+/// A table, and the strongest lock that a statement takes on it.
+#[derive(Clone, Copy)]
+pub(super) struct Table {
+    pub(super) oid: Oid,
+    pub(super) mode: i32,
+    /// The user may have others wait for it. Whether he may drop what somebody else's table depends on, the server has
+    /// not said yet.
+    pub(super) may_lock: bool,
+}
+
+/// A statement's tables.
 #[derive(Default)]
-pub(super) struct Tables(pub(super) Vec<(Oid, i32)>);
+pub(super) struct Tables {
+    pub(super) all: Vec<Table>,
+    /// It changes them CONCURRENTLY.
+    pub(super) are_beside_writers: bool,
+}
 
 impl Tables {
     /// Those of a statement that is about to run. What does not exist, or is not this user's to change, the
@@ -88,7 +102,7 @@ impl Tables {
             }
             tables.written_by_name(stmt);
         }
-        tables.0.retain(|(table, _)| is_known_elsewhere(*table));
+        tables.all.retain(|table| is_known_elsewhere(table.oid));
         tables
     }
 
@@ -135,17 +149,22 @@ impl Tables {
             tables.written_by_name(stmt);
         }
         // In the same order everywhere.
-        tables.0.sort_unstable_by_key(|(table, _)| table.to_u32());
-        for (table, mode) in tables.0 {
+        tables.all.sort_unstable_by_key(|table| table.oid.to_u32());
+        for Table { oid, mode, .. } in tables.all {
             // SAFETY: a lock of this transaction.
-            unsafe { pg_sys::LockRelationOid(table, mode) };
+            unsafe { pg_sys::LockRelationOid(oid, mode) };
         }
     }
 
-    fn add(&mut self, table: Oid, mode: i32) {
-        match self.0.iter_mut().find(|(known, _)| *known == table) {
-            Some((_, known)) => *known = mode.max(*known),
-            None => self.0.push((table, mode)),
+    fn add(&mut self, oid: Oid, mode: i32) {
+        self.merge(Table { oid, mode, may_lock: true });
+    }
+
+    fn merge(&mut self, table: Table) {
+        match self.all.iter_mut().find(|known| known.oid == table.oid) {
+            Some(known) if known.mode < table.mode => *known = table,
+            Some(known) => known.may_lock |= known.mode == table.mode && table.may_lock,
+            None => self.all.push(table),
         }
     }
 
@@ -173,6 +192,7 @@ impl Tables {
 
     /// A table that is changed CONCURRENTLY.
     fn beside_writers(&mut self, table: Oid) {
+        self.are_beside_writers = true;
         // SAFETY: it was found a moment ago, inside this transaction.
         if table != pg_sys::InvalidOid && unsafe { is_allowed(table, 0) } {
             self.add(table, CHANGES);
@@ -225,6 +245,7 @@ impl Tables {
             if table == pg_sys::InvalidOid || !is_allowed(table, 0) {
                 return;
             }
+            self.add(table, mode);
             if alter.objtype == ObjectType::OBJECT_TYPE {
                 self.found(dependents::TYPED, relation(table), b"", ALL);
             }
@@ -355,8 +376,8 @@ impl Tables {
             }
         }
         let mut next = 0;
-        while truncate.behavior == pg_sys::DropBehavior::DROP_CASCADE && next < self.0.len() {
-            self.found(REFERRING, relation(self.0[next].0), b"", ALL);
+        while truncate.behavior == pg_sys::DropBehavior::DROP_CASCADE && next < self.all.len() {
+            self.found(REFERRING, relation(self.all[next].oid), b"", ALL);
             next += 1;
         }
     }
@@ -366,7 +387,10 @@ impl Tables {
         if lock.mode < pg_sys::ShareUpdateExclusiveLock.cast_signed() {
             return;
         }
-        let right = pg_sys::ACL_UPDATE | pg_sys::ACL_DELETE | pg_sys::ACL_TRUNCATE;
+        let right = pg_sys::ACL_UPDATE
+            | pg_sys::ACL_DELETE
+            | pg_sys::ACL_TRUNCATE
+            | compat::server::ACL_MAINTAIN;
         // SAFETY: a statement of the parser.
         unsafe {
             for name in elements::<pg_sys::RangeVar>(lock.relations) {
@@ -406,7 +430,11 @@ impl Tables {
         let mut found = Ok(Vec::new());
         sqlrun::with_own_names(|| sqlrun::with_snapshot(|| found = ask()));
         let found = found.unwrap_or_else(|error| pgrx::error!("tables of the database: {error}"));
-        found.into_iter().flatten().for_each(|table| self.add(table, mode));
+        for oid in found.into_iter().flatten() {
+            // SAFETY: inside a transaction; the server raises an ERROR for a table that has gone, so that is asked first.
+            let may_lock = unsafe { !pg_sys::get_rel_name(oid).is_null() && is_allowed(oid, 0) };
+            self.merge(Table { oid, mode, may_lock });
+        }
     }
 }
 

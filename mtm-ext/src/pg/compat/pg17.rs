@@ -68,11 +68,6 @@ pub unsafe fn virtual_transaction(process: *const pg_sys::PGPROC) -> (c_int, u32
     unsafe { ((*process).vxid.procNumber, (*process).vxid.lxid) }
 }
 
-/// The first part of such a name.
-pub const fn backend_of(transaction: pg_sys::VirtualTransactionId) -> c_int {
-    transaction.procNumber
-}
-
 /// The lists of what a MERGE does with a table.
 ///
 /// # Safety

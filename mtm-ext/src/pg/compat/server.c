@@ -101,6 +101,10 @@ main(void)
 	SHOW("PLPGSQL_XMIN", "usize", offsetof(PLpgSQL_function, fn_xmin));
 	SHOW("PLPGSQL_USE_COUNT", "usize", offsetof(PLpgSQL_function, use_count));
 #endif
+#ifndef ACL_MAINTAIN
+#define ACL_MAINTAIN 0
+#endif
+	SHOW("ACL_MAINTAIN", "u32", ACL_MAINTAIN);
 	SHOW("LANPLTRUSTED", "i16", Anum_pg_language_lanpltrusted);
 	SHOW("STATISTICS", "u32", StatisticExtRelationId);
 	SHOW("STATISTICS_NAME", "usize", offsetof(FormData_pg_statistic_ext, stxname));
@@ -110,6 +114,8 @@ main(void)
 	SHOW("STXKIND", "i16", Anum_pg_statistic_ext_stxkind);
 	SHOW("TWO_PHASE_STATE_LOCK", "usize", (size_t) TwoPhaseStateLock / sizeof(LWLockPadded));
 	SHOW("SLOT_CONTROL_LOCK", "usize", (size_t) ReplicationSlotControlLock / sizeof(LWLockPadded));
+	SHOW("FIRST_LOCK_PARTITION", "usize", LOCK_MANAGER_LWLOCK_OFFSET);
+	SHOW("LOCK_PARTITIONS", "usize", NUM_LOCK_PARTITIONS);
 	SHOW("CHECKPOINT_FORCE", "i32", CHECKPOINT_FORCE);
 	SHOW("TWO_PHASE_LOCK", "u8", TWOPHASE_RM_LOCK_ID);
 	SHOW("TWO_PHASE_MULTIXACT", "u8", TWOPHASE_RM_MULTIXACT_ID);

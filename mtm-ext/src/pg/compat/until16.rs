@@ -73,11 +73,6 @@ pub unsafe fn virtual_transaction(process: *const pg_sys::PGPROC) -> (c_int, u32
     unsafe { ((*process).backendId, (*process).lxid) }
 }
 
-/// The first part of such a name.
-pub const fn backend_of(transaction: pg_sys::VirtualTransactionId) -> c_int {
-    transaction.backendId
-}
-
 /// The lists of what a MERGE does with a table.
 ///
 /// # Safety

@@ -127,8 +127,8 @@ pub struct Header {
     /// So many of them had been given when somebody found that nothing was left of them. Changes under `NODE`
     /// only.
     pub settled: AtomicU64,
-    /// Tables that other nodes have locked: a copy of [`mtm_node::lock_manager::LockManager::gated`].
-    pub gated: AtomicU64,
+    /// Whether there are lockers of tables here, or proxies: a copy of what the lock manager knows.
+    pub has_table_locks: AtomicU32,
     /// So many times a sequence was set, perhaps back.
     pub sequences_set: AtomicU64,
     /// So many readers wait.

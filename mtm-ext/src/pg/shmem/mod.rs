@@ -165,10 +165,12 @@ pub fn row_locks<R>(body: impl FnOnce(&mut LockManager<'_>) -> R) -> R {
                 locks: core::slice::from_raw_parts_mut(shared.row_locks, n * MOST_ROWS),
             }
         };
-        let before = locks.gated();
+        let before = locks.has_table_locks();
         let result = body(&mut locks);
-        if locks.gated() != before {
-            header().gated.store(locks.gated(), core::sync::atomic::Ordering::Release);
+        if locks.has_table_locks() != before {
+            header()
+                .has_table_locks
+                .store(u32::from(!before), core::sync::atomic::Ordering::Release);
         }
         result
     })

@@ -120,6 +120,8 @@ pub struct Backend {
     pub awaits_steps: Option<(i32, Instant)>,
     /// The process with this pid does such a part for another node.
     pub does_step: i32,
+    /// The process with this pid works for the cluster, and passes proxies.
+    pub of_nodes: i32,
     /// The process with this pid has executed LISTEN.
     pub listens: i32,
     /// The process with this pid, in this database, has been allowed to write messages into the log because everybody was.
@@ -200,6 +202,7 @@ impl Backend {
         outwaits: 0,
         awaits_steps: None,
         does_step: 0,
+        of_nodes: 0,
         listens: 0,
         emits: (0, 0),
         under_way: false,
@@ -355,13 +358,14 @@ impl NodeState {
     /// Frees this process' place, or takes it for a transaction.
     pub fn occupy(&mut self, gid: Option<Gid>) {
         let at = proc::my_procno() as usize;
-        let Backend { under_way, listens, emits, changes, .. } = self.backends[at];
+        let Backend { under_way, listens, emits, of_nodes, changes, .. } = self.backends[at];
         let changes = changes.filter(|_| gid.is_some());
         if under_way && gid.is_none() {
             self.groups.decided();
         }
         let under_way = under_way && gid.is_some();
-        self.backends[at] = Backend { gid, under_way, listens, emits, changes, ..Backend::FREE };
+        self.backends[at] =
+            Backend { gid, under_way, listens, emits, of_nodes, changes, ..Backend::FREE };
         self.refusals[at] = None;
         if gid.is_some() {
             self.applications[at] = Applications::of(&xact::application_name());

@@ -1,0 +1,193 @@
+//! Transactions of three nodes wait for each other's rows and tables, in lines and in circles.
+
+use mtm_core::{Instant, NodeId, NodeSet, Rng};
+use mtm_node::lock_manager::{
+    Awaiting, Found, Lock, LockManager, LockMessage, Locker, MOST_ROWS, Met, Place, Row, Search,
+    Shared, Strength, Ticket, Wish, table_bit,
+};
+use std::collections::BTreeSet;
+
+const NODES: usize = 3;
+/// So many transactions at most. Transaction t has place t on its node, and its proxies place `MOST + t` on theirs.
+const MOST: usize = 6;
+const TABLE: u32 = 7;
+
+/// How a transaction waits for the next one, which is of another node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Wait {
+    Row,
+    /// Its proxy waits for a table that the next one uses.
+    User,
+    /// For a table that the next one's proxy has.
+    Firm,
+    Tentative,
+}
+
+struct World {
+    nodes: Vec<(Box<Shared>, Vec<Place>, Vec<Lock>)>,
+    /// For each transaction, its node, and how it waits.
+    all: Vec<(usize, Option<Wait>)>,
+    messages: Vec<(usize, LockMessage)>,
+    gave_way: BTreeSet<usize>,
+    went_first: BTreeSet<usize>,
+}
+
+fn id(node: usize) -> NodeId {
+    NodeId::new(node as u8 + 1).unwrap()
+}
+
+impl World {
+    fn new() -> Self {
+        let locks = || vec![Lock::FREE; 2 * MOST * MOST_ROWS];
+        let node = |_| (Box::new(Shared::EMPTY), vec![Place::FREE; 2 * MOST], locks());
+        let (gave_way, went_first) = Default::default();
+        let nodes = (0..NODES).map(node).collect();
+        Self { nodes, all: vec![], messages: vec![], gave_way, went_first }
+    }
+
+    fn manager(&mut self, node: usize) -> LockManager<'_> {
+        let (shared, places, locks) = &mut self.nodes[node];
+        LockManager { me: id(node), shared, places, locks }
+    }
+
+    /// A line of transactions, whose last one waits for the first if it `is_circle`.
+    fn random(rng: &mut Rng, is_circle: bool) -> Self {
+        let mut world = Self::new();
+        let count = 2 + rng.below(MOST as u64 - 1) as usize;
+        for t in 0..count {
+            let node = if t + 1 == count { 2 } else { t % 2 };
+            let wait = [Wait::Row, Wait::User, Wait::Firm, Wait::Tentative][rng.below(4) as usize];
+            world.all.push((node, (is_circle || t + 1 < count).then_some(wait)));
+        }
+        let mut left: Vec<usize> = (0..count).collect();
+        while !left.is_empty() {
+            world.begin_wait(left.swap_remove(rng.below(left.len() as u64) as usize));
+        }
+        world
+    }
+
+    fn next(&self, t: usize) -> usize {
+        (t + 1) % self.all.len()
+    }
+
+    fn begin_wait(&mut self, t: usize) {
+        let ((here, wait), next) = (self.all[t], self.next(t));
+        let there = self.all[next].0;
+        let Some(wait) = wait else { return };
+        if wait == Wait::Row {
+            let (row, how, now) =
+                (Row { table: 1, key: 1 + t as u64 }, Strength::Update, Instant(1));
+            let wish = self.manager(here).want(t, row, how, NodeSet::only(id(there)), now);
+            return assert!(matches!(wish, Wish::Asks(..)));
+        }
+        let (locker, from, to) =
+            if wait == Wait::User { (t, here, there) } else { (next, there, here) };
+        let (ticket, since) = self.manager(from).begin_locking(locker, NodeSet::only(id(to)));
+        let mut locks = self.manager(to);
+        let proxy = locks.begin_proxy(MOST + locker, Locker { ticket, steps_back: false });
+        match wait {
+            Wait::User => self.manager(from).await_proxies(t, Some(since)),
+            Wait::Tentative => proxy.tentative |= table_bit(TABLE),
+            Wait::Row | Wait::Firm => {}
+        }
+    }
+
+    fn send(&mut self, (nodes, message): (NodeSet, LockMessage)) {
+        self.messages.extend(nodes.iter().map(|node| (node.index(), message)));
+    }
+
+    /// Everybody who waits searches once, and all messages arrive, in any order.
+    fn search(&mut self, rng: &mut Rng) {
+        for (t, (node, wait)) in self.all.clone().into_iter().enumerate() {
+            let proxy = MOST + self.next(t);
+            let mut locks = self.manager(node);
+            let search = match wait {
+                None => continue,
+                Some(Wait::Row) => locks.search(t),
+                Some(Wait::User) => locks.search_users(t),
+                Some(Wait::Firm | Wait::Tentative) => locks.search_locker(proxy, TABLE),
+            };
+            self.send(search.unwrap());
+        }
+        while !self.messages.is_empty() {
+            let at = rng.below(self.messages.len() as u64) as usize;
+            let (node, message) = self.messages.swap_remove(at);
+            let (search, t) = match message {
+                LockMessage::Chase(search, request) => {
+                    (search, self.next(request.ticket.place as usize))
+                }
+                LockMessage::ChaseUsers(search, locker) => {
+                    (search, self.next(locker.place as usize))
+                }
+                LockMessage::ChaseLocker(search, locker) => {
+                    (search, self.manager(node).locker(locker).unwrap())
+                }
+                other => panic!("{other:?}"),
+            };
+            // A locker's other proxy waits for nobody.
+            if self.all[t].0 == node {
+                self.reach(t, search);
+            }
+        }
+    }
+
+    fn reach(&mut self, t: usize, search: Search) {
+        let ((node, wait), proxy) = (self.all[t], MOST + self.next(t));
+        match self.manager(node).found(t, search) {
+            Found::Deadlock => _ = self.gave_way.insert(t),
+            Found::Wait(nodes, message) => self.send((nodes, message)),
+            Found::NoWait if wait.is_some() => match self.manager(node).met(proxy, TABLE, search) {
+                Met::Deadlock => _ = self.gave_way.insert(t),
+                Met::Passes => _ = self.went_first.insert(t),
+                Met::Wait(nodes, message) => self.send((nodes, message)),
+                Met::Enough => {}
+            },
+            Found::NoWait | Found::Enough => {}
+        }
+    }
+}
+
+#[test]
+fn one_gives_way_in_a_circle_and_none_if_somebody_can_go_first() {
+    for seed in 0..1_000 {
+        let rng = &mut Rng::new(seed);
+        let mut world = World::random(rng, true);
+        world.search(rng);
+        let is_soft = world.all.iter().any(|(_, wait)| *wait == Some(Wait::Tentative));
+        let said = format!("seed {seed}: {:?}", world.all);
+        assert_eq!(world.gave_way.len(), usize::from(!is_soft), "{said}");
+        assert_eq!(world.went_first.is_empty(), !is_soft, "{said}");
+        assert!(
+            world.went_first.iter().all(|t| world.all[*t].1 == Some(Wait::Tentative)),
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn a_line_stays_as_it_is() {
+    for seed in 0..300 {
+        let rng = &mut Rng::new(seed);
+        let mut world = World::random(rng, false);
+        world.search(rng);
+        assert!(world.gave_way.is_empty() && world.went_first.is_empty(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_locker_is_known_until_its_transaction_ends() {
+    let mut world = World::new();
+    let mut locks = world.manager(0);
+    let (first, since) = locks.begin_locking(1, NodeSet::only(id(1)));
+    assert_eq!(locks.begin_locking(1, NodeSet::only(id(1))).0, first);
+    assert_eq!(locks.asked_to_step_back(first), None, "it does not wait");
+    locks.await_proxies(1, Some(since));
+    assert_eq!(locks.asked_to_step_back(first), Some(1));
+    assert_eq!(locks.awaiting(1), Awaiting::StepsBack);
+    locks.end_locking(1);
+    let (second, since) = locks.begin_locking(1, NodeSet::only(id(1)));
+    locks.await_proxies(1, Some(since));
+    assert_eq!((locks.locker(first), locks.asked_to_step_back(first)), (None, None));
+    assert_eq!((locks.locker(second), locks.awaiting(1)), (Some(1), Awaiting::Waits));
+    assert_eq!(locks.locker(Ticket { place: u32::MAX, ..second }), None);
+}

@@ -1,0 +1,101 @@
+//! A locker's connections to its proxies. Without one the rules for conflicts have to do on that node.
+
+use super::orders::{Answer, Order};
+use super::sessions::{self, IDLE_US};
+use crate::pg::conn::{Conn, ConnError, CopyIn};
+use crate::pg::proc::{self, Interest};
+use mtm_core::{Instant, NodeId, NodeSet};
+
+/// A proxy's commits write nothing that anybody needs.
+const PREPARE: &str = concat!(
+    "SET synchronous_commit = off; ",
+    known_from_library!("PROCEDURE pg_temp.mtm_lock_proxy()", "lock_proxy_wrapper")
+);
+
+struct Link {
+    node: NodeId,
+    conn: Conn,
+    /// How many answers are still to come.
+    open: usize,
+    last: Answer,
+    is_sent: bool,
+}
+
+/// They stay for the next transaction.
+#[derive(Default)]
+pub(super) struct Links {
+    all: Vec<Link>,
+    /// Since when no proxy has a lock.
+    idle: Option<Instant>,
+}
+
+impl Links {
+    /// Before an order to lock: the members to which there is no link.
+    pub(super) fn missing(&mut self, members: NodeSet) -> NodeSet {
+        if self.idle.take().is_some_and(|since| proc::now().since(since) >= IDLE_US) {
+            self.all.clear();
+        }
+        self.all.retain_mut(|link| members.contains(link.node) && link.look().is_ok());
+        self.all.iter().fold(members, |missing, link| missing.without(link.node))
+    }
+
+    pub(super) fn add(&mut self, node: NodeId, conn: Conn) {
+        self.all.push(Link { node, conn, open: 0, last: Answer::Done, is_sent: true });
+    }
+
+    /// The proxies have no locks any more, and end by themselves if that stays so.
+    pub(super) fn rest(&mut self) {
+        self.idle = Some(proc::now());
+    }
+
+    /// Waits for nothing.
+    pub(super) fn send(&mut self, order: &Order) {
+        let bytes = order.encode();
+        self.all.retain_mut(|link| {
+            link.open += usize::from(order.is_answered());
+            let sent = link.conn.put_copy_data(&bytes).and_then(|()| link.conn.flush());
+            sent.map(|is_sent| link.is_sent = is_sent).is_ok()
+        });
+    }
+
+    /// The next one that has not answered. Who was left out, or has gone, is not asked any more: its users have gone with
+    /// it.
+    pub(super) fn next(&mut self, members: NodeSet) -> Option<(NodeId, Interest)> {
+        self.all.retain_mut(|link| {
+            members.contains(link.node) && (link.open == 0 || link.look().is_ok())
+        });
+        let link = self.all.iter().find(|link| link.open > 0)?;
+        Some((link.node, Interest { fd: link.conn.fd(), read: true, write: !link.is_sent }))
+    }
+
+    /// What one has answered to the last order that has not done it.
+    pub(super) fn refusal(&self) -> Option<Answer> {
+        let answers = self.all.iter().filter(|link| link.open == 0).map(|link| link.last);
+        answers.into_iter().find(|answer| *answer != Answer::Done)
+    }
+}
+
+impl Link {
+    fn look(&mut self) -> Result<(), ConnError> {
+        let broken = || ConnError::Connection("the proxy has ended".to_owned());
+        self.is_sent = self.conn.flush()?;
+        self.conn.consume()?;
+        loop {
+            match self.conn.copy_data()? {
+                CopyIn::Data(bytes) => {
+                    self.last = Answer::decode(&bytes).ok_or_else(broken)?;
+                    self.open = self.open.checked_sub(1).ok_or_else(broken)?;
+                }
+                CopyIn::WouldBlock => return Ok(()),
+                CopyIn::End => return Err(broken()),
+            }
+        }
+    }
+}
+
+/// Starts a proxy on another node.
+pub(super) fn connect(node: NodeId) -> Result<Conn, ConnError> {
+    let mut conn = sessions::connect(node, PREPARE)?;
+    conn.start_copy("CALL pg_temp.mtm_lock_proxy()")?;
+    Ok(conn)
+}

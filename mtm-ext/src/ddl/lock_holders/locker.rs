@@ -1,0 +1,249 @@
+//! A transaction locks tables on all nodes (specs/adr/0315).
+//!
+//! Of those whose modes exclude each other only one node at a time asks for a table. Its proxies take the locks on the
+//! other nodes; the statement takes those of this node afterwards, as on one server.
+
+use super::links::{self, Links};
+use super::orders::{Answer, Lock, MOST_TABLES, Order};
+use super::table_names::Place;
+use super::tables::Table;
+use super::{expire, place, serves};
+use crate::locks::row_wait;
+use crate::pg::callbacks::{Got, Policy, callbacks};
+use crate::pg::{lockwait, proc, shmem, timeouts};
+use crate::report;
+use core::cell::{Cell, RefCell};
+use mtm_core::{Gid, Instant};
+use mtm_node::lock_manager::{Awaiting, Locker, Row, Strength};
+use pgrx::PgSqlErrorCode;
+use pgrx::pg_sys::{self, Oid};
+use std::collections::HashMap;
+
+/// How often to look at all proxies, and who is still a member, in microseconds.
+const LOOK_US: u64 = 50_000;
+/// For so long a transaction's end waits until its tables are free elsewhere.
+const RELEASE_US: u64 = 250_000;
+
+/// What the proxies were told to lock for a statement.
+struct Statement {
+    number: u64,
+    part: pg_sys::SubTransactionId,
+    tables: Vec<Oid>,
+}
+
+thread_local! {
+    static LINKS: RefCell<Links> = RefCell::default();
+    /// Those of the running transaction.
+    static STATEMENTS: RefCell<Vec<Statement>> = const { RefCell::new(Vec::new()) };
+    /// The modes in which its proxies have each table, with the statement that has asked.
+    static HELD: RefCell<HashMap<Oid, Vec<(u64, i32)>>> = RefCell::default();
+    /// The number of this process' last statement that has asked.
+    static NUMBER: Cell<u64> = const { Cell::new(0) };
+    /// Whether the running transaction is a locker.
+    static LOCKS: Cell<bool> = const { Cell::new(false) };
+    /// Whether the proxies' last locks are tentative.
+    static TENTATIVE: Cell<bool> = const { Cell::new(false) };
+    /// Whether they are about to release all.
+    static RELEASES: Cell<bool> = const { Cell::new(false) };
+}
+
+fn me() -> usize {
+    proc::my_procno() as usize
+}
+
+fn send(order: &Order) {
+    LINKS.with_borrow_mut(|links| links.send(order));
+}
+
+/// Whether this session's locks of tables hold on other nodes.
+pub(super) fn is_on() -> bool {
+    LOCKS.get() || (callbacks().locks_rows)()
+}
+
+/// Locks a statement's tables on the other nodes. An ERROR if that cannot be, as the server's own.
+pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
+    tables.retain(|table| !is_held(table));
+    let Some(first) = tables.first() else { return };
+    let places: Vec<(Place, bool)> =
+        tables.iter().map(|table| (place(table.oid, table.mode), table.may_lock)).collect();
+    let modes = 1..=pg_sys::AccessExclusiveLock.cast_signed();
+    let steps_back =
+        !tables.iter().any(|one| modes.clone().any(|mode| lockwait::holds(one.oid, mode)));
+    let start = proc::now();
+    LOCKS.set(true);
+    loop {
+        let (had, number) = ((callbacks().rows_locked)(), NUMBER.get() + 1);
+        NUMBER.set(number);
+        // SAFETY: reads the state of this process' transaction.
+        let part = unsafe { pg_sys::GetCurrentSubTransactionId() };
+        let oids = tables.iter().map(|table| table.oid).collect();
+        STATEMENTS.with_borrow_mut(|all| all.push(Statement { number, part, tables: oids }));
+        let members = shmem::other_members();
+        for node in LINKS.with_borrow_mut(|links| links.missing(members)) {
+            if let Ok(conn) = links::connect(node) {
+                LINKS.with_borrow_mut(|links| links.add(node, conn));
+            }
+        }
+        let (ticket, since) = shmem::row_locks(|locks| locks.begin_locking(me(), members));
+        exclude_lockers(&places, policy);
+        shmem::row_locks(|locks| locks.await_proxies(me(), Some(since)));
+        TENTATIVE.set(true);
+        let (locker, waits) = (Locker { ticket, steps_back }, policy == Policy::Wait);
+        let has_all = places.chunks(MOST_TABLES).all(|some| {
+            send(&Order::Lock(Lock { locker, number, waits, tables: some.to_vec() }));
+            await_answers(start, &place(first.oid, first.mode))
+        });
+        shmem::row_locks(|locks| locks.await_proxies(me(), None));
+        if has_all {
+            return HELD.with_borrow_mut(|held| {
+                for table in tables.iter().filter(|table| table.may_lock) {
+                    held.entry(table.oid).or_default().push((number, table.mode));
+                }
+            });
+        }
+        release(|statement| statement.number == number);
+        (callbacks().free_rows)(had);
+    }
+}
+
+/// Whether the proxies keep everybody from the table whom this lock would.
+fn is_held(table: &Table) -> bool {
+    HELD.with_borrow(|held| {
+        let modes = held.get(&table.oid).into_iter().flatten();
+        let kept_out = modes.fold(0, |all, (_, mode)| all | lockwait::conflicts_of(*mode));
+        lockwait::conflicts_of(table.mode) & !kept_out == 0
+    })
+}
+
+/// Waits for the lockers of other nodes that are in the way.
+fn exclude_lockers(places: &[(Place, bool)], policy: Policy) {
+    for (place, _) in places.iter().filter(|(_, may_lock)| *may_lock) {
+        // No row has this name: those of rows are hashes of their keys in a table without it.
+        let name = row_wait::hash_name(&[&place.schema[..], b"\0"].concat(), &place.name);
+        if (callbacks().lock_row)(Row::whole(name), strength(place.mode), policy) == Got::Busy {
+            refuse(place);
+        }
+    }
+}
+
+/// How tables are locked, in the words for rows: which locks exclude each other is the same.
+const fn strength(mode: u8) -> Strength {
+    match mode as u32 {
+        pg_sys::ShareLock => Strength::Share,
+        pg_sys::ShareUpdateExclusiveLock | pg_sys::ShareRowExclusiveLock => Strength::NoKeyUpdate,
+        _ => Strength::Update,
+    }
+}
+
+/// Until all proxies have their locks; `false` if this locker is to step back.
+fn await_answers(start: Instant, first: &Place) -> bool {
+    let mut search = proc::now().plus_us(timeouts::deadlock_us());
+    loop {
+        let members = shmem::other_members();
+        let (next, refusal) = LINKS.with_borrow_mut(|links| (links.next(members), links.refusal()));
+        match refusal {
+            Some(Answer::Deadlock) => report::deadlock(),
+            Some(_) => refuse(first),
+            None => {}
+        }
+        let Some((node, interest)) = next else { return true };
+        match shmem::row_locks(|locks| locks.awaiting(me())) {
+            Awaiting::Deadlock => report::deadlock(),
+            Awaiting::StepsBack => return false,
+            Awaiting::Waits => {}
+        }
+        let now = proc::now();
+        let left = timeouts::lock_us().map(|limit| limit.saturating_sub(now.since(start)));
+        if left == Some(0) {
+            expire(node);
+        }
+        if !serves() {
+            (callbacks().refuse_unless_online)();
+        }
+        if now >= search {
+            search = now.plus_us(timeouts::deadlock_us());
+            (callbacks().search_users)();
+        }
+        let us = left.unwrap_or(LOOK_US).min(LOOK_US).min(search.since(now));
+        proc::wait_for_table(interest, us);
+        proc::check_interrupts();
+    }
+}
+
+/// The server's answer to NOWAIT.
+fn refuse(table: &Place) -> ! {
+    report::error(
+        PgSqlErrorCode::ERRCODE_LOCK_NOT_AVAILABLE,
+        format!("could not obtain lock on relation \"{}\"", String::from_utf8_lossy(&table.name)),
+        "A transaction of another node has locked it.",
+        "",
+    )
+}
+
+/// Releases the locks of the first such statement, and of those after it.
+fn release(is_first: impl Fn(&Statement) -> bool) {
+    let gone =
+        STATEMENTS.with_borrow_mut(|all| Some(all.split_off(all.iter().position(is_first)?)));
+    let Some(gone) = gone else { return };
+    let from = gone[0].number;
+    HELD.with_borrow_mut(|held| {
+        for table in gone.iter().flat_map(|statement| &statement.tables) {
+            held.entry(*table).or_default().retain(|(number, _)| *number < from);
+        }
+    });
+    shmem::row_locks(|locks| locks.await_proxies(me(), None));
+    send(&Order::Release(from));
+    await_release();
+}
+
+/// Whoever hears of it next finds the tables free, also with NOWAIT. Raises no ERROR.
+fn await_release() {
+    let (until, members) = (proc::now().plus_us(RELEASE_US), shmem::other_members());
+    while let Some((_, interest)) = LINKS.with_borrow_mut(|links| links.next(members)) {
+        if proc::now() >= until {
+            return;
+        }
+        proc::is_ready_within(interest, until.since(proc::now()));
+    }
+}
+
+/// A statement of this session's user has run.
+pub(in crate::ddl) fn statement_ended() {
+    if TENTATIVE.replace(false) {
+        send(&Order::Firm);
+    }
+}
+
+/// A subtransaction is rolled back. Those that began later were parts of it.
+pub(crate) fn part_rolled_back(part: pg_sys::SubTransactionId) {
+    if LOCKS.get() {
+        release(|statement| statement.part >= part);
+    }
+}
+
+/// The running transaction is about to be announced under this name.
+pub(crate) fn commits(gid: Gid) {
+    if LOCKS.get() {
+        send(&Order::Commits(gid));
+    }
+}
+
+/// It has ended, or is prepared.
+pub(crate) fn transaction_ended() {
+    if LOCKS.replace(false) {
+        STATEMENTS.take();
+        HELD.take();
+        TENTATIVE.set(false);
+        shmem::row_locks(|locks| locks.end_locking(me()));
+        send(&Order::Release(0));
+        LINKS.with_borrow_mut(Links::rest);
+        RELEASES.set(true);
+    }
+}
+
+/// After that, when this server has released its locks.
+pub(crate) fn locks_released() {
+    if RELEASES.replace(false) {
+        await_release();
+    }
+}

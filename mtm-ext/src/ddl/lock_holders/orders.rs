@@ -1,0 +1,131 @@
+//! What a locker tells its proxies, and what they answer. Since protocol 3.
+
+use super::table_names::Place;
+use mtm_core::Gid;
+use mtm_core::wire::{DecodeError, DecodeErrorKind, Reader, Writer};
+use mtm_node::lock_manager::{Locker, Ticket};
+
+/// So many tables go in one order: a proxy takes messages of 64 kB.
+pub(super) const MOST_TABLES: usize = 256;
+
+/// From a locker to its proxy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    /// Lock tables. It is answered; the next order ends the wait.
+    Lock(Lock),
+    /// The statement has ended: no lock is tentative any more.
+    Firm,
+    /// Release the locks from this number on. It is answered.
+    Release(u64),
+    /// The locker commits under this name.
+    Commits(Gid),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Lock {
+    pub(super) locker: Locker,
+    /// Later statements have higher ones.
+    pub(super) number: u64,
+    /// Not with NOWAIT.
+    pub(super) waits: bool,
+    /// Each with whether it is to be locked; of others only the users are waited for.
+    pub(super) tables: Vec<(Place, bool)>,
+}
+
+/// From a proxy to its locker, in one byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum Answer {
+    Done = b'd',
+    /// Somebody has a table, and is not waited for any more.
+    Busy = b'b',
+    /// The server there has found a deadlock.
+    Deadlock = b'x',
+}
+
+impl Answer {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        [Self::Done, Self::Busy, Self::Deadlock].into_iter().find(|one| bytes == [*one as u8])
+    }
+}
+
+impl Order {
+    pub(super) const fn is_answered(&self) -> bool {
+        matches!(self, Self::Lock(_) | Self::Release(_))
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut w = Writer::new(&mut bytes);
+        match self {
+            Self::Lock(Lock { locker, number, waits, tables }) => {
+                w.u8(b'l');
+                locker.ticket.encode(&mut w);
+                w.u8(u8::from(locker.steps_back));
+                w.u64(*number);
+                w.u8(u8::from(*waits));
+                w.u32(tables.len() as u32);
+                for (place, is_locked) in tables {
+                    place.encode(&mut w);
+                    w.u8(u8::from(*is_locked));
+                }
+            }
+            Self::Firm => w.u8(b'f'),
+            Self::Release(number) => {
+                w.u8(b'r');
+                w.u64(*number);
+            }
+            Self::Commits(gid) => {
+                w.u8(b'c');
+                gid.encode(&mut w);
+            }
+        }
+        bytes
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut r = Reader::new(bytes);
+        let unknown = r.error(DecodeErrorKind::Unknown("order for a proxy"));
+        let order = match r.u8()? {
+            b'l' => {
+                let locker = Locker { ticket: Ticket::decode(&mut r)?, steps_back: r.u8()? != 0 };
+                let (number, waits, mut tables) = (r.u64()?, r.u8()? != 0, Vec::new());
+                for _ in 0..r.u32()? {
+                    tables.push((Place::decode(&mut r)?, r.u8()? != 0));
+                }
+                Self::Lock(Lock { locker, number, waits, tables })
+            }
+            b'f' => Self::Firm,
+            b'r' => Self::Release(r.u64()?),
+            b'c' => Self::Commits(Gid::decode(&mut r)?),
+            _ => return Err(unknown),
+        };
+        r.finish()?;
+        Ok(order)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mtm_core::{GenNum, NodeId, Xid};
+
+    #[test]
+    fn orders_round_trip_and_damaged_ones_do_not_panic() {
+        let node = NodeId::new(2).unwrap();
+        let locker = Locker { ticket: Ticket { clock: 5, node, place: 9 }, steps_back: true };
+        let place = Place { schema: b"public".to_vec(), name: b"a b".to_vec(), mode: 8 };
+        let lock = Lock { locker, number: 3, waits: false, tables: vec![(place, true)] };
+        let gid = Gid { origin: node, xid: Xid(7), generation: GenNum(2) };
+        for order in [Order::Lock(lock), Order::Firm, Order::Release(1), Order::Commits(gid)] {
+            let bytes = order.encode();
+            assert_eq!(Order::decode(&bytes), Ok(order));
+            for at in 0..bytes.len() {
+                assert!(Order::decode(&bytes[..at]).is_err());
+                for byte in 0..=u8::MAX {
+                    let _ = Order::decode(&[&bytes[..at], &[byte], &bytes[at + 1..]].concat());
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! A proxy: the session that has tables locked on this node for a transaction of another one (specs/adr/0315).
+//!
+//! Its locks are those of a session. So it is in no transaction while it has them, and keeps no row from being removed.
+
+use super::on_peer::find;
+use super::orders::{Answer, Lock, Order};
+use super::sessions::IDLE_US;
+use super::table_names::Place;
+use crate::locks::proxies;
+use crate::pg::{bgworker, lockwait, pipe, proc, session, shmem, sys, xact};
+use core::cell::OnceCell;
+use core::panic::AssertUnwindSafe;
+use mtm_core::Instant;
+use mtm_node::lock_manager::{Proxy, table_bit};
+use pgrx::pg_sys::{self, Oid};
+
+/// So long NOWAIT waits all the same, in microseconds: what a client has just committed elsewhere ends here later.
+const GRACE_US: u64 = 200_000;
+/// How often who waits for a lock looks whether the locker still wants it, in milliseconds.
+const LOOK_MS: i32 = 10;
+/// For so long it looks out for its heir, who is about to ask for a lock. After that `mtm-resolver` lets him through.
+const HEIR_US: u64 = 1_000;
+
+/// A lock, with the number of the statement that wants it.
+#[derive(Clone, Copy)]
+struct Held {
+    number: u64,
+    table: Oid,
+    mode: i32,
+}
+
+fn me() -> usize {
+    proc::my_procno() as usize
+}
+
+fn with_proxy<R>(body: impl FnOnce(&mut Proxy) -> R) -> Option<R> {
+    shmem::row_locks(|locks| locks.proxy(me()).map(body))
+}
+
+fn end() {
+    shmem::row_locks(|locks| locks.end_proxy(me()));
+}
+
+/// Does what its locker says, until that goes. Outside a transaction.
+pub(crate) fn serve() {
+    session::leave_last_connections();
+    proxies::set_passing(false);
+    pipe::with_exit_hook(
+        || {
+            pipe::begin();
+            obey();
+            // Others know this process as one that uses no table.
+            proc::terminate(proc::my_procno());
+            proc::check_interrupts();
+        },
+        exit,
+    );
+}
+
+/// The server releases such locks only when it rolls a transaction back, and here is none.
+fn exit() {
+    // SAFETY: what a rollback does with this process' locks.
+    unsafe {
+        pg_sys::LockErrorCleanup();
+        pg_sys::LockReleaseSession(pg_sys::DEFAULT_LOCKMETHOD as pg_sys::LOCKMETHODID);
+    }
+    end();
+}
+
+fn obey() {
+    let (mut held, mut bytes) = (Vec::new(), Vec::new());
+    let mut busy = proc::now();
+    loop {
+        // A cancel would release the locks behind the locker's back.
+        proc::hold_cancel();
+        proc::check_interrupts();
+        match pipe::receive_now(&mut bytes) {
+            pipe::Received::Message => match Order::decode(&bytes) {
+                Ok(order) => carry_out(&order, &mut held),
+                Err(error) => pgrx::error!("malformed order for a proxy: {error}"),
+            },
+            pipe::Received::End => return,
+            pipe::Received::Nothing => {
+                hand_over(&mut held);
+                if held.is_empty() && proc::now().since(busy) > 2 * IDLE_US {
+                    return;
+                }
+                pipe::wait(IDLE_US);
+                if held.is_empty() {
+                    continue;
+                }
+            }
+        }
+        busy = proc::now();
+    }
+}
+
+fn carry_out(order: &Order, held: &mut Vec<Held>) {
+    match order {
+        Order::Lock(order) => {
+            let answer = lock(order, held);
+            if held.is_empty() {
+                end();
+            }
+            pipe::send(&[answer as u8]);
+        }
+        Order::Firm => _ = with_proxy(|proxy| proxy.tentative = 0),
+        Order::Release(from) => {
+            release(held, *from);
+            pipe::send(&[Answer::Done as u8]);
+        }
+        Order::Commits(gid) => _ = with_proxy(|proxy| proxy.commits = Some(*gid)),
+    }
+}
+
+fn release(held: &mut Vec<Held>, from: u64) {
+    let kept = held.partition_point(|one| one.number < from);
+    held.drain(kept..).rev().for_each(|one| unlock(one.table, one.mode));
+    with_proxy(|proxy| proxy.tentative = 0);
+    if held.is_empty() {
+        end();
+    }
+}
+
+fn unlock(table: Oid, mode: i32) {
+    let tag = lockwait::tag_of(table);
+    // SAFETY: a lock that this session has.
+    unsafe { pg_sys::LockRelease(&raw const tag, mode, true) };
+}
+
+/// Lets the process through that applies the locker's transaction, and leaves the tables to it.
+fn hand_over(held: &mut Vec<Held>) {
+    let until = proc::now().plus_us(HEIR_US);
+    loop {
+        match with_proxy(|proxy| (proxy.heir, proxy.is_relieved)) {
+            Some((_, true)) => return release(held, 0),
+            Some((Some(heir), _))
+                if !proxies::let_through(heir as proc::ProcNo, &proxies::all())
+                    && proc::now() < until =>
+            {
+                std::thread::sleep(core::time::Duration::from_micros(HEIR_US / 50));
+            }
+            _ => return,
+        }
+    }
+}
+
+fn lock(order: &Lock, held: &mut Vec<Held>) -> Answer {
+    shmem::row_locks(|locks| _ = locks.begin_proxy(me(), order.locker));
+    proxies::call_watch();
+    let until = (!order.waits).then(|| proc::now().plus_us(GRACE_US));
+    xact::begin();
+    let mut answers = order.tables.iter().map(|(place, is_locked)| {
+        let mode = i32::from(place.mode);
+        match is_locked {
+            true => lock_named(place, until).map(|table| {
+                held.extend(table.map(|table| Held { number: order.number, table, mode }))
+            }),
+            false => {
+                find(place).map_or(Ok(()), |table| wait(|| lockwait::wait_for_users(table, mode)))
+            }
+        }
+    });
+    let answer = answers.find_map(Result::err).unwrap_or(Answer::Done);
+    xact::commit();
+    answer
+}
+
+/// Locks the table that has this name when the lock is given, if there is one. With NOWAIT it tries `until` then.
+fn lock_named(place: &Place, until: Option<Instant>) -> Result<Option<Oid>, Answer> {
+    let mode = i32::from(place.mode);
+    while let Some(table) = find(place) {
+        let tag = lockwait::tag_of(table);
+        // SAFETY: inside a transaction; the mode is one of the server's.
+        let acquire = |waits: bool| unsafe {
+            pg_sys::LockAcquire(&raw const tag, mode, true, !waits)
+                != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
+        };
+        with_proxy(|proxy| proxy.tentative |= table_bit(table.to_u32()));
+        while !acquire(false) {
+            match until {
+                None => {
+                    wait(|| _ = acquire(true))?;
+                    break;
+                }
+                Some(until) if proc::now() >= until => return Err(Answer::Busy),
+                Some(_) => _ = proc::wait(None, Some(GRACE_US / 100)),
+            }
+        }
+        // SAFETY: as the server does after each lock.
+        unsafe { pg_sys::AcceptInvalidationMessages() };
+        if find(place) == Some(table) {
+            return Ok(Some(table));
+        }
+        unlock(table, mode);
+    }
+    Ok(None)
+}
+
+/// Runs `body`, which waits for a lock, until the locker says something else or has gone.
+fn wait(body: impl Fn()) -> Result<(), Answer> {
+    thread_local! {
+        static CLOCK: OnceCell<sys::TimeoutId> = const { OnceCell::new() };
+    }
+    while !pipe::more_waiting() && !pipe::is_readable() {
+        // SAFETY: inside a transaction. A part of it is begun and ended here, whatever happens in between, and what it has
+        // changed is put back; locks of the session outlive it. The handler does what handlers may do.
+        let outcome = unsafe {
+            let clock = CLOCK
+                .with(|clock| *clock.get_or_init(|| sys::RegisterTimeout(sys::ANY_TIMEOUT, look)));
+            let (context, owner) = (pg_sys::CurrentMemoryContext, pg_sys::CurrentResourceOwner);
+            pg_sys::BeginInternalSubTransaction(core::ptr::null());
+            // Looking up names leaves a snapshot, for which who builds an index CONCURRENTLY would wait.
+            pg_sys::InvalidateCatalogSnapshot();
+            proc::allow_cancel();
+            let first = pg_sys::GetCurrentTimestamp() + i64::from(LOOK_MS) * 1000;
+            sys::enable_timeout_every(clock, first, LOOK_MS);
+            let outcome = bgworker::catching(AssertUnwindSafe(&body));
+            proc::hold_cancel();
+            sys::disable_timeout(clock, false);
+            match outcome {
+                Ok(()) => pg_sys::ReleaseCurrentSubTransaction(),
+                Err(_) => pg_sys::RollbackAndReleaseCurrentSubTransaction(),
+            }
+            pg_sys::MemoryContextSwitchTo(context);
+            pg_sys::CurrentResourceOwner = owner;
+            outcome
+        };
+        let Err(caught) = outcome else { return Ok(()) };
+        match &caught.sqlstate {
+            b"57014" => {}
+            b"40P01" => return Err(Answer::Deadlock),
+            state => {
+                bgworker::raise(&String::from_utf8_lossy(state), &caught.message, &caught.detail)
+            }
+        }
+    }
+    Err(Answer::Busy)
+}
+
+/// In a signal handler.
+unsafe extern "C-unwind" fn look() {
+    if pipe::is_readable() {
+        // SAFETY: the server's own handler, called from a handler.
+        unsafe { sys::StatementCancelHandler(pg_sys::SIGINT.cast_signed()) };
+    }
+}

@@ -1,0 +1,113 @@
+//! Searches for deadlocks on their way through this node: from those who are waited for to those whom they wait for.
+
+use crate::dmq;
+use crate::locks::proxies::{self, Seen};
+use crate::pg::proc::{self, ProcNo};
+use crate::pg::{lock_queue, lockwait, shmem};
+use mtm_core::{Gid, NodeSet};
+use mtm_node::lock_manager::{Found, LockMessage, Met, Search, Ticket};
+use mtm_node::wire::Wire;
+
+pub(super) fn send(nodes: NodeSet, message: LockMessage) {
+    if !nodes.is_empty() {
+        dmq::send_wire(nodes, &Wire::RowLock(message));
+    }
+}
+
+/// This session has waited long for its proxies.
+pub fn search_users() {
+    let me = proc::my_procno() as usize;
+    if let Some((nodes, search)) = shmem::row_locks(|locks| locks.search_users(me)) {
+        send(nodes.intersection(shmem::other_members()), search);
+    }
+}
+
+/// Goes on at the process that applies this transaction.
+pub(super) fn follow_apply(search: Search, gid: &Gid) {
+    let worker = shmem::node(|state| state.notes.get_mut(gid).map(|note| note.worker));
+    follow(search, worker.and_then(|at| usize::try_from(at).ok()).into_iter().collect());
+}
+
+/// Goes on at the proxy of this locker.
+pub(super) fn follow_proxy(search: Search, locker: Ticket) {
+    let is_its = |one: &Seen| one.proxy.locker.ticket == locker;
+    let Some(seen) = proxies::all().into_iter().find(is_its) else { return };
+    follow(search, vec![seen.at as usize]);
+    // Transactions of the locker's own node have tables here from their vote on. No proxy waits for them where they
+    // come from, so nothing else leads to the node that keeps them from being decided.
+    let chain = lockwait::chain(seen.at);
+    let voted: Vec<Gid> = shmem::node(|state| {
+        let is_in_the_way = |note: &shmem::Note| match note.open {
+            0 => !chain.behind_prepared.is_empty(),
+            _ => chain.procs.contains(&note.worker),
+        };
+        let notes = state
+            .notes
+            .iter()
+            .filter(|(gid, note)| gid.origin == locker.node && is_in_the_way(note));
+        notes.map(|(gid, _)| *gid).collect()
+    });
+    if let Some(hops) = search.hops.checked_sub(1) {
+        for gid in voted {
+            send(shmem::other_members(), LockMessage::ChaseApply(Search { hops, ..search }, gid));
+        }
+    }
+}
+
+/// Goes on at these processes of this node, and at whom they wait for here.
+pub(super) fn follow(search: Search, mut reached: Vec<usize>) {
+    let all = proxies::all();
+    let mut next = 0;
+    while let Some(&at) = reached.get(next) {
+        next += 1;
+        follow_elsewhere(search, at);
+        for blocker in lockwait::next_to(at as ProcNo) {
+            match all.iter().find(|one| one.at == blocker) {
+                Some(proxy) => meet(search, at as ProcNo, proxy, &all),
+                None if reached.contains(&(blocker as usize)) => {}
+                None => reached.push(blocker as usize),
+            }
+        }
+    }
+}
+
+/// The search has come to somebody who waits for a proxy.
+fn meet(search: Search, waiter: ProcNo, proxy: &Seen, all: &[Seen]) {
+    let mut passed = proxies::passed_by(waiter, all);
+    let Some(table) = lockwait::awaited_relation(waiter).filter(|_| !passed.contains(&proxy.pid))
+    else {
+        return;
+    };
+    match shmem::row_locks(|locks| locks.met(proxy.at as usize, table, search)) {
+        Met::Enough => {}
+        Met::Wait(nodes, next) => send(nodes, next),
+        Met::Passes => {
+            passed
+                .extend(all.iter().filter(|one| one.proxy.is_tentative(table)).map(|one| one.pid));
+            lock_queue::pass(waiter, table, &passed, &[]);
+        }
+        Met::Deadlock => lock_queue::fail(waiter, table),
+    }
+}
+
+/// Goes on where a process of this node waits for other nodes.
+fn follow_elsewhere(search: Search, at: usize) {
+    match shmem::row_locks(|locks| locks.found(at, search)) {
+        Found::Deadlock => proc::wake(at as ProcNo),
+        Found::Wait(nodes, next) => send(nodes, next),
+        Found::Enough => {}
+        Found::NoWait if super::advisory::found(at, search) || search.hops == 0 => {}
+        Found::NoWait if lockwait::AwaitsSteps::since(at as ProcNo).is_some() => {
+            let search = Search { hops: search.hops - 1, ..search };
+            send(shmem::other_members(), LockMessage::ChaseSteps(search));
+        }
+        Found::NoWait => {
+            // Who commits waits for the votes of the others.
+            let announced = shmem::node(|state| state.backends.get(at)?.announced());
+            if let Some(gid) = announced {
+                let search = Search { hops: search.hops - 1, ..search };
+                send(shmem::other_members(), LockMessage::ChaseApply(search, gid));
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Who goes past the proxies of other nodes' transactions (specs/adr/0315).
+//!
+//! A proxy keeps clients out. What nodes do for each other must get through: the locker may wait for the very transaction
+//! that is to be applied, and its own changes need the tables.
+
+use crate::pg::proc::{self, ProcNo};
+use crate::pg::{lock_queue, lockwait, shmem};
+use core::sync::atomic::Ordering;
+use mtm_core::Gid;
+use mtm_node::lock_manager::Proxy;
+use pgrx::pg_sys;
+
+/// A proxy as it was a moment ago.
+#[derive(Clone, Copy, Debug)]
+pub struct Seen {
+    /// Its slot.
+    pub at: ProcNo,
+    /// Its process, which never is anything else.
+    pub pid: i32,
+    /// What it does.
+    pub proxy: Proxy,
+}
+
+/// Whether this process works for the cluster from now on, so that no proxy keeps it out.
+pub fn set_passing(passes: bool) {
+    shmem::node(|state| {
+        if let Some(mine) = state.backends.get_mut(proc::my_procno() as usize) {
+            mine.of_nodes = if passes { proc::my_pid() } else { 0 };
+        }
+    });
+}
+
+fn is_of_nodes(at: ProcNo) -> bool {
+    let marked = shmem::node(|state| state.backends.get(at as usize).map(|at| at.of_nodes));
+    marked == Some(proc::pid_of(at))
+}
+
+/// Whether this node has proxies or lockers.
+pub fn are_there() -> bool {
+    shmem::header().has_table_locks.load(Ordering::Acquire) != 0
+}
+
+/// This node's proxies.
+pub fn all() -> Vec<Seen> {
+    if !are_there() {
+        return Vec::new();
+    }
+    let seen = |(at, proxy)| Seen { at: at as ProcNo, pid: proc::pid_of(at as ProcNo), proxy };
+    shmem::row_locks(|locks| locks.proxies().map(seen).collect())
+}
+
+/// The pids of those proxies that the process in this slot does not wait for. Lockers of one node are put in order there.
+pub fn passed_by(waiter: ProcNo, all: &[Seen]) -> Vec<i32> {
+    let origin = |one: &Seen| one.proxy.locker.ticket.node;
+    let own = all.iter().find(|one| one.at == waiter).map(origin);
+    let is_of_nodes = is_of_nodes(waiter);
+    let passes = |one: &&Seen| own.map_or(is_of_nodes, |own| own == origin(one));
+    all.iter().filter(passes).map(|one| one.pid).collect()
+}
+
+/// Lets the process in this slot through if it waits for nobody but proxies that it passes. Who works for the cluster
+/// does not stand in line behind this node's lockers either.
+pub fn let_through(waiter: ProcNo, all: &[Seen]) -> bool {
+    let Some(table) = lockwait::awaited_relation(waiter).filter(|_| are_there()) else {
+        return false;
+    };
+    let pid = |at: usize| proc::pid_of(at as ProcNo);
+    let lockers = match is_of_nodes(waiter) {
+        true => shmem::row_locks(|locks| locks.lockers().map(pid).collect()),
+        false => Vec::new(),
+    };
+    let passed = passed_by(waiter, all);
+    !(passed.is_empty() && lockers.is_empty()) && lock_queue::pass(waiter, table, &passed, &lockers)
+}
+
+/// What a process that applies a transaction waits for, when it has passed whom it may. What lies behind a proxy is for
+/// searches for deadlocks.
+pub fn chain(worker: ProcNo) -> lockwait::Chain {
+    let all = all();
+    let_through(worker, &all);
+    lockwait::chain_without(worker, all.iter().map(|one| one.pid))
+}
+
+/// This process may come to a proxy in a moment. Who waits for a lock can do nothing for himself.
+pub fn call_watch() {
+    if are_there() {
+        proc::wake(shmem::header().resolver.load(Ordering::Acquire));
+    }
+}
+
+/// Before this transaction changes the schema here: takes the locks of its proxy, so that nobody who waits for them comes
+/// in between.
+pub fn take_over(gid: &Gid) {
+    let is_its = |one: &Seen| one.proxy.commits == Some(*gid) && !one.proxy.is_relieved;
+    let Some(seen) = all().into_iter().find(is_its) else { return };
+    let tell = |note: fn(&mut Proxy)| {
+        shmem::row_locks(|locks| {
+            locks.proxy(seen.at as usize).filter(|proxy| proxy.commits == Some(*gid)).map(note)
+        });
+        proc::wake(seen.at);
+    };
+    for (table, mode) in lockwait::tables_of(seen.pid) {
+        tell(|proxy| proxy.heir = Some(proc::my_procno() as usize));
+        // SAFETY: a lock of this transaction.
+        unsafe { pg_sys::LockRelationOid(table, mode) };
+    }
+    tell(|proxy| (proxy.heir, proxy.is_relieved) = (None, true));
+}

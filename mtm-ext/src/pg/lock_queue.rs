@@ -1,0 +1,89 @@
+//! Changes who stands in line for a table, as the server's own check for deadlocks does: a process gets its lock, or
+//! gives up.
+
+use super::compat::server::{FIRST_LOCK_PARTITION, LOCK_PARTITIONS};
+use super::lockwait::{conflicts_of, tag_of};
+use super::proc::{self, ProcNo};
+use pgrx::pg_sys::{self, Oid};
+
+/// An element of the server's lists in shared memory, or their head. Its name depends on the version, its fields do not.
+#[repr(C)]
+struct Link {
+    previous: *const Self,
+    next: *const Self,
+}
+
+/// Gives the process in this slot the lock on `table` that it waits for, if processes with these pids have or want the
+/// table, and nobody has it in a way that conflicts but those that are `passed`. These must not use the table.
+pub fn pass(waiter: ProcNo, table: u32, passed: &[i32], overtaken: &[i32]) -> bool {
+    let grant = |process: *mut pg_sys::PGPROC, _| {
+        // SAFETY: with the lock of its partition, under which the lock, the list of those who have or want it, and what
+        // the process waits for stay as they are. The last two calls are the server's own for who is next in line; its
+        // counts bear locks that conflict, as those of a parallel query's processes may.
+        unsafe {
+            let (lock, own, mode) =
+                ((*process).waitLock, (*process).waitProcLock, (*process).waitLockMode);
+            let head = (&raw const (*lock).procLocks).cast::<Link>();
+            let (mut link, mut passes) = ((*head).next, false);
+            while link != head {
+                let offset = core::mem::offset_of!(pg_sys::PROCLOCK, lockLink);
+                let other = &*link.byte_sub(offset).cast::<pg_sys::PROCLOCK>();
+                link = (*link).next;
+                if other.groupLeader == (*own).groupLeader {
+                    continue;
+                }
+                let pid = (*other.tag.myProc).pid;
+                passes |= overtaken.contains(&pid);
+                if passed.contains(&pid) {
+                    passes = true;
+                } else if other.holdMask & conflicts_of(mode) != 0 {
+                    return false;
+                }
+            }
+            if passes {
+                pg_sys::GrantLock(lock, own, mode);
+                pg_sys::ProcWakeup(process, pg_sys::ProcWaitStatus::PROC_WAIT_STATUS_OK);
+            }
+            passes
+        }
+    };
+    while_waits(waiter, table, grant)
+}
+
+/// Ends the wait of the process in this slot for `table` with the server's error for a deadlock.
+pub fn fail(waiter: ProcNo, table: u32) {
+    while_waits(waiter, table, |process, hash| {
+        // SAFETY: it waits, and the lock of that partition is held.
+        unsafe { pg_sys::RemoveFromWaitQueue(process, hash) };
+        proc::wake(waiter);
+        true
+    });
+}
+
+/// Runs `body` with the process and the lock's hash, if and while it waits for this table; else `false`.
+fn while_waits(
+    waiter: ProcNo,
+    table: u32,
+    body: impl FnOnce(*mut pg_sys::PGPROC, u32) -> bool,
+) -> bool {
+    let wanted = tag_of(Oid::from(table));
+    let name = |tag: pg_sys::LOCKTAG| (tag.locktag_type, tag.locktag_field1, tag.locktag_field2);
+    if proc::pid_of(waiter) == 0 {
+        return false;
+    }
+    // SAFETY: a slot that has a pid is within the process array. It and the lock table live as long as the server. A lock
+    // with this tag is in this partition, so nobody begins or ends a wait for it meanwhile.
+    unsafe {
+        let process = (*pg_sys::ProcGlobal).allProcs.add(waiter as usize);
+        let hash = pg_sys::LockTagHashCode(&raw const wanted);
+        let partition = FIRST_LOCK_PARTITION + hash as usize % LOCK_PARTITIONS;
+        let partition = &raw mut (*pg_sys::MainLWLockArray.add(partition)).lock;
+        pg_sys::LWLockAcquire(partition, pg_sys::LWLockMode::LW_EXCLUSIVE);
+        let lock = (&raw const (*process).waitLock).read_volatile();
+        let waits =
+            !lock.is_null() && name((&raw const (*lock).tag).read_volatile()) == name(wanted);
+        let done = waits && body(process, hash);
+        pg_sys::LWLockRelease(partition);
+        done
+    }
+}

@@ -53,8 +53,9 @@ pub fn all() -> Vec<Seen> {
 pub fn passed_by(waiter: ProcNo, all: &[Seen]) -> Vec<i32> {
     let origin = |one: &Seen| one.proxy.locker.ticket.node;
     let own = all.iter().find(|one| one.at == waiter).map(origin);
-    let is_of_nodes = is_of_nodes(waiter);
-    let passes = |one: &&Seen| own.map_or(is_of_nodes, |own| own == origin(one));
+    // The leader of a parallel query has the table already, and waits for its workers unseen.
+    let passes_all = is_of_nodes(waiter) || lockwait::is_parallel_worker(waiter);
+    let passes = |one: &&Seen| own.map_or(passes_all, |own| own == origin(one));
     all.iter().filter(passes).map(|one| one.pid).collect()
 }
 

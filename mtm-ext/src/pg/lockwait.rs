@@ -74,6 +74,17 @@ pub fn wait_for_users(table: Oid, mode: i32) {
     unsafe { pg_sys::WaitForLockers(tag_of(table), mode, false) };
 }
 
+/// Whether the process in this slot works for another one's parallel query. Read without a lock: a hint.
+pub fn is_parallel_worker(procno: ProcNo) -> bool {
+    // SAFETY: as in `is_waiting`; a slot that has a pid is within the array.
+    proc::pid_of(procno) != 0
+        && unsafe {
+            let at = (*pg_sys::ProcGlobal).allProcs.add(procno as usize);
+            let leader = (&raw const (*at).lockGroupLeader).read_volatile();
+            !leader.is_null() && leader != at
+        }
+}
+
 /// Slots of all processes that wait for a lock. Read without a lock: a hint.
 pub fn waiters() -> Vec<ProcNo> {
     // SAFETY: a number that does not change while the server runs.

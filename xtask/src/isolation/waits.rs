@@ -36,6 +36,7 @@ const ROUND_TRIP: &str = "pg_try_advisory_xact_lock_shared(-31, -31)";
 const FOR_ROW: &str = "Lock tuple";
 const FOR_ADVISORY: &str = "Lock advisory";
 const FOR_NODES: &str = "Extension Extension";
+const FOR_PROXIES: &str = "Lock relation";
 
 #[derive(Debug, PartialEq, Eq)]
 struct Seen {
@@ -170,7 +171,7 @@ fn is_held_up(gid: &str, all: &[Seen]) -> bool {
 /// Whether a process waits for its commit, or for a session that it has opened, and that is not done. These wait
 /// in turn unless something [`is_under_way`].
 fn waits_elsewhere(one: &Seen, all: &[Seen]) -> Result<bool> {
-    if one.event.as_deref() != Some(FOR_NODES) {
+    if !matches!(one.event.as_deref(), Some(FOR_NODES | FOR_PROXIES)) {
         return Ok(false);
     }
     let commits = all.iter().any(|seen| seen.process == one.process && seen.gid.is_some());

@@ -19,6 +19,7 @@ checks!("table_locks":
     who_is_waited_for_locks_first,
     who_has_waited_finds_the_new_definition,
     who_is_waited_for_goes_first_in_a_circle,
+    statements_wait_at_parents_and_views,
     timeouts_leave_earlier_locks,
     nobody_waits_for_who_may_not_change,
     locks_end_with_their_node_or_proxy,
@@ -244,6 +245,28 @@ fn who_is_waited_for_goes_first_in_a_circle(a: &Arena) -> Result<()> {
         })??;
     }
     a.expect("SELECT sum(v), count(w1), count(w3) FROM tl_soft", "4,0,0")
+}
+
+/// Who had the one and waited for the other would be in a deadlock with the change.
+fn statements_wait_at_parents_and_views(a: &Arena) -> Result<()> {
+    let part = |n: u32| {
+        format!("CREATE TABLE IF NOT EXISTS tl_day{n} PARTITION OF tl_days FOR VALUES IN ({n})")
+    };
+    let view = "CREATE VIEW tl_all_days AS SELECT * FROM tl_days";
+    a.run(1, &format!("CREATE TABLE tl_days(id int PRIMARY KEY, v int) PARTITION BY LIST (id); {}; {}; {view}", part(1), part(2)))?;
+    a.run(1, "INSERT INTO tl_days VALUES (1, 1), (2, 2)")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run(&format!("BEGIN; {}", part(1)))?;
+    a.run(2, "BEGIN; LOCK tl_days NOWAIT")?;
+    commit(&one)?;
+    let retype =
+        format!("DROP VIEW tl_all_days; ALTER TABLE tl_days ALTER v TYPE text USING 'x'; {view}");
+    for (change, expected) in [("DROP TABLE tl_day1", "2,2"), (&retype, "2,x")] {
+        one.run(&format!("BEGIN; {change}"))?;
+        let got = flat(&while_waits(a, 2, &two, "SELECT * FROM tl_all_days", || commit(&one))??);
+        ensure!(got == expected, "after {change}: {got}");
+    }
+    Ok(())
 }
 
 /// Migrations give up and try again, so that nobody stands in line for long.

@@ -92,7 +92,7 @@ fn written_meanwhile(a: &Arena) -> Result<()> {
 fn written_afterwards(a: &Arena) -> Result<()> {
     a.run(1, "CREATE UNLOGGED TABLE u_after(id int PRIMARY KEY); INSERT INTO u_after VALUES (1)")?;
     let session = a.on(2)?;
-    session.run("BEGIN; ALTER TABLE u_after SET LOGGED")?;
+    session.run("SET multimaster.row_locks = off; BEGIN; ALTER TABLE u_after SET LOGGED")?;
     a.run(3, "INSERT INTO u_after VALUES (2)")?;
     let error = session.refused("COMMIT")?;
     ensure!(error.state == "40001", "{error}");

@@ -69,7 +69,7 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
     let modes = 1..=pg_sys::AccessExclusiveLock.cast_signed();
     let steps_back =
         !tables.iter().any(|one| modes.clone().any(|mode| lockwait::holds(one.oid, mode)));
-    let start = proc::now();
+    let mut start = None;
     LOCKS.set(true);
     loop {
         let (had, number) = ((callbacks().rows_locked)(), NUMBER.get() + 1);
@@ -84,6 +84,8 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
                 LINKS.with_borrow_mut(|links| links.add(node, conn));
             }
         }
+        // `lock_timeout` is not for connecting.
+        let start = *start.get_or_insert_with(proc::now);
         let (ticket, since) = shmem::row_locks(|locks| locks.begin_locking(me(), members));
         exclude_lockers(&places, policy);
         shmem::row_locks(|locks| locks.await_proxies(me(), Some(since)));

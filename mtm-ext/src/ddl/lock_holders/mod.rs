@@ -60,6 +60,10 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
     // SAFETY: read as what its tag says.
     let lock =
         unsafe { (tag(stmt) == NodeTag::T_LockStmt).then(|| &*stmt.cast::<pg_sys::LockStmt>()) };
+    // SAFETY: a variable of this process. The server refuses the statement at once.
+    if lock.is_none() && unsafe { pg_sys::XactReadOnly } {
+        return;
+    }
     // What is done CONCURRENTLY takes its locks on each node itself.
     if locker::is_on() && !tables.are_beside_writers {
         let nowait = lock.is_some_and(|lock| lock.nowait);

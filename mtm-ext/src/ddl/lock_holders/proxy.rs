@@ -7,12 +7,15 @@ use super::orders::{Answer, Lock, Order};
 use super::sessions::IDLE_US;
 use super::table_names::Place;
 use crate::locks::proxies;
+use crate::pg::conn::MARK;
 use crate::pg::{bgworker, lockwait, pipe, proc, session, shmem, sys, xact};
 use core::cell::OnceCell;
 use core::panic::AssertUnwindSafe;
 use mtm_core::Instant;
 use mtm_node::lock_manager::{Proxy, table_bit};
+use pgrx::pg_sys::BackendState::{STATE_IDLE, STATE_IDLEINTRANSACTION, STATE_RUNNING};
 use pgrx::pg_sys::{self, Oid};
+use std::ffi::{CStr, CString};
 
 /// So long NOWAIT waits all the same, in microseconds: what a client has just committed elsewhere ends here later.
 const GRACE_US: u64 = 200_000;
@@ -35,6 +38,20 @@ fn me() -> usize {
 
 fn with_proxy<R>(body: impl FnOnce(&mut Proxy) -> R) -> Option<R> {
     shmem::row_locks(|locks| locks.proxy(me()).map(body))
+}
+
+/// What `pg_stat_activity` shows: the same as of a client that does this.
+fn report(state: pg_sys::BackendState::Type) {
+    let text = with_proxy(|proxy| proxy.locker.ticket.node).and_then(|node| {
+        CString::new(format!("{MARK}locks for a transaction of node {node}")).ok()
+    });
+    // SAFETY: a C string, which is copied; null leaves the last one.
+    unsafe {
+        pg_sys::pgstat_report_activity(
+            state,
+            text.as_deref().map_or(core::ptr::null(), CStr::as_ptr),
+        )
+    };
 }
 
 fn end() {
@@ -85,6 +102,7 @@ fn obey() {
                 if held.is_empty() && proc::now().since(busy) > 2 * IDLE_US {
                     return;
                 }
+                report(if held.is_empty() { STATE_IDLE } else { STATE_IDLEINTRANSACTION });
                 pipe::wait(IDLE_US);
                 if held.is_empty() {
                     continue;
@@ -148,18 +166,20 @@ fn hand_over(held: &mut Vec<Held>) {
 fn lock(order: &Lock, held: &mut Vec<Held>) -> Answer {
     shmem::row_locks(|locks| _ = locks.begin_proxy(me(), order.locker));
     proxies::call_watch();
+    report(STATE_RUNNING);
     let until = (!order.waits).then(|| proc::now().plus_us(GRACE_US));
     xact::begin();
     let mut answers = order.tables.iter().map(|(place, is_locked)| {
         let mode = i32::from(place.mode);
-        match is_locked {
-            true => lock_named(place, until).map(|table| {
-                held.extend(table.map(|table| Held { number: order.number, table, mode }))
-            }),
-            false => {
-                find(place).map_or(Ok(()), |table| wait(|| lockwait::wait_for_users(table, mode)))
-            }
+        if !is_locked {
+            return find(place)
+                .map_or(Ok(()), |table| wait(|| lockwait::wait_for_users(table, mode)));
         }
+        let is_firm =
+            |table| held.iter().any(|one| one.table == table && one.number < order.number);
+        let table = lock_named(place, until, is_firm)?;
+        held.extend(table.map(|table| Held { number: order.number, table, mode }));
+        Ok(())
     });
     let answer = answers.find_map(Result::err).unwrap_or(Answer::Done);
     xact::commit();
@@ -167,7 +187,11 @@ fn lock(order: &Lock, held: &mut Vec<Held>) -> Answer {
 }
 
 /// Locks the table that has this name when the lock is given, if there is one. With NOWAIT it tries `until` then.
-fn lock_named(place: &Place, until: Option<Instant>) -> Result<Option<Oid>, Answer> {
+fn lock_named(
+    place: &Place,
+    until: Option<Instant>,
+    is_firm: impl Fn(Oid) -> bool,
+) -> Result<Option<Oid>, Answer> {
     let mode = i32::from(place.mode);
     while let Some(table) = find(place) {
         let tag = lockwait::tag_of(table);
@@ -176,11 +200,16 @@ fn lock_named(place: &Place, until: Option<Instant>) -> Result<Option<Oid>, Answ
             pg_sys::LockAcquire(&raw const tag, mode, true, !waits)
                 != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
         };
-        with_proxy(|proxy| proxy.tentative |= table_bit(table.to_u32()));
+        if !is_firm(table) {
+            with_proxy(|proxy| proxy.tentative |= table_bit(table.to_u32()));
+        }
         while !acquire(false) {
             match until {
                 None => {
-                    wait(|| _ = acquire(true))?;
+                    // It may get the lock in the moment in which its wait is cancelled.
+                    let has = || lockwait::holds(table, mode);
+                    wait(|| _ = has() || acquire(true))
+                        .or_else(|answer| has().then_some(()).ok_or(answer))?;
                     break;
                 }
                 Some(until) if proc::now() >= until => return Err(Answer::Busy),

@@ -73,6 +73,9 @@ impl Tables {
                     tables.named(trigger.relation, ROWS, pg_sys::ACL_TRIGGER);
                     tables.named(trigger.constrrel, ROWS, pg_sys::ACL_TRIGGER);
                 }
+                NodeTag::T_ViewStmt if (*stmt.cast::<pg_sys::ViewStmt>()).replace => {
+                    tables.named((*stmt.cast::<pg_sys::ViewStmt>()).view, ALL, 0);
+                }
                 NodeTag::T_RuleStmt => {
                     tables.named((*stmt.cast::<pg_sys::RuleStmt>()).relation, ALL, 0);
                 }
@@ -279,6 +282,9 @@ impl Tables {
     unsafe fn created(&mut self, create: &pg_sys::CreateStmt) {
         // SAFETY: a statement of the parser.
         unsafe {
+            if create.if_not_exists && look_up(create.relation) != pg_sys::InvalidOid {
+                return;
+            }
             for list in [create.tableElts, create.constraints] {
                 for node in elements::<pg_sys::Node>(list) {
                     self.referred(node);
@@ -325,7 +331,7 @@ impl Tables {
                     dependents::named(drop.removeType, object)
                 };
                 let may = |(class, object): &Object| match *class {
-                    pg_sys::RelationRelationId => is_allowed(*object, 0),
+                    pg_sys::RelationRelationId => may_drop(*object),
                     pg_sys::NamespaceRelationId => {
                         compat::is_owner_of_schema(*object, pg_sys::GetUserId())
                     }
@@ -333,9 +339,30 @@ impl Tables {
                 };
                 let object = object.filter(|(_, object)| *object != pg_sys::InvalidOid);
                 if let Some(object) = object.filter(may) {
+                    if is_relation {
+                        self.dropped_relation(object.1);
+                    }
                     let reach = dependents::reach(drop.behavior).as_bytes();
                     self.found(dependents::DROPPED_WITH, object, reach, ALL);
                 }
+            }
+        }
+    }
+
+    /// What a DROP of a table or an index locks first, in the server's order: queries take these locks so, too.
+    fn dropped_relation(&mut self, dropped: Oid) {
+        // SAFETY: catalog look-ups of a relation that was found a moment ago; 0 is the table of what is no index.
+        unsafe {
+            let indexed = pg_sys::IndexGetRelation(dropped, true);
+            let table = if indexed == pg_sys::InvalidOid { dropped } else { indexed };
+            if table == dropped && pg_sys::get_rel_relispartition(table) {
+                let parent = sys::get_partition_parent(table, true);
+                self.add(parent, ALL);
+                self.default_partition(parent);
+            }
+            self.add(table, ALL);
+            if pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_PARTITIONED_TABLE {
+                self.parts(table, ALL);
             }
         }
     }
@@ -432,7 +459,7 @@ impl Tables {
         let found = found.unwrap_or_else(|error| pgrx::error!("tables of the database: {error}"));
         for oid in found.into_iter().flatten() {
             // SAFETY: inside a transaction; the server raises an ERROR for a table that has gone, so that is asked first.
-            let may_lock = unsafe { !pg_sys::get_rel_name(oid).is_null() && is_allowed(oid, 0) };
+            let may_lock = unsafe { !pg_sys::get_rel_name(oid).is_null() && may_drop(oid) };
             self.merge(Table { oid, mode, may_lock });
         }
     }
@@ -461,7 +488,18 @@ unsafe fn is_allowed(table: Oid, right: u32) -> bool {
         let user = pg_sys::GetUserId();
         compat::is_owner_of_relation(table, user)
             || right != 0 && compat::may_use_relation(table, user, right)
-            || right == 0 && compat::is_owner_of_schema(pg_sys::get_rel_namespace(table), user)
+    }
+}
+
+/// The same for DROP.
+///
+/// # Safety
+/// As [`is_allowed`].
+unsafe fn may_drop(table: Oid) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe {
+        is_allowed(table, 0)
+            || compat::is_owner_of_schema(pg_sys::get_rel_namespace(table), pg_sys::GetUserId())
     }
 }
 
@@ -518,7 +556,7 @@ pub(super) unsafe fn lock_renamed_role(stmt: *const pg_sys::Node) {
     }
 }
 
-/// Whether sessions of other nodes may be writing to it: a table that is neither temporary nor made in
+/// Whether sessions of other nodes may be using it: a table or view that is neither temporary nor made in
 /// this very transaction.
 fn is_known_elsewhere(table: Oid) -> bool {
     // SAFETY: the entry is given back at once; null if the table is gone.
@@ -531,8 +569,7 @@ fn is_known_elsewhere(table: Oid) -> bool {
             return false;
         }
         let form = &*(*relation).rd_rel;
-        let is_table = [pg_sys::RELKIND_RELATION, pg_sys::RELKIND_PARTITIONED_TABLE]
-            .contains(&(form.relkind as u8));
+        let is_table = b"rpvm".contains(&(form.relkind as u8));
         let known = is_table
             && form.relpersistence as u8 != pg_sys::RELPERSISTENCE_TEMP
             && (*relation).rd_createSubid == 0;

@@ -136,7 +136,8 @@ unsafe fn names_other_database(name: *const c_char) -> bool {
     !name.is_null() && is_other_database(&unsafe { bytes(name) })
 }
 
-fn is_other_database(name: &[u8]) -> bool {
+/// Whether this is not the name of the replicated database.
+pub(super) fn is_other_database(name: &[u8]) -> bool {
     let replicated = shmem::header().database.load(Ordering::Relaxed);
     // SAFETY: a catalog look-up; NULL or a copy.
     name != unsafe { bytes(pg_sys::get_database_name(replicated.into())) }

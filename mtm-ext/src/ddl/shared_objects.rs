@@ -1,10 +1,10 @@
 //! Shared objects, which all databases of a server have in common: roles, rights to settings, and the replicated
 //! database itself. People execute them in any database (`createuser` in `postgres`), and they concern every node.
 
-use super::local_statements::{Reach, reach};
+use super::local_statements::{Reach, is_other_database, reach};
 use super::{capture, drop_owned, if_exists, passwords, text_checks};
-use crate::pg::parse::{own_text, tag};
-use crate::pg::{proc, session, shmem, xact};
+use crate::pg::parse::{bytes, own_text, tag};
+use crate::pg::{proc, rights, session, shmem, xact};
 use crate::report;
 use crate::transaction::{other_databases, writes_past_cluster};
 use core::sync::atomic::Ordering;
@@ -23,6 +23,7 @@ pub(super) unsafe fn before(
 ) -> Option<*mut pg_sys::PlannedStmt> {
     // SAFETY: the caller's promise.
     unsafe {
+        keep_database((*pstmt).utilityStmt);
         refuse_on_copy((*pstmt).utilityStmt);
         if !other_databases::is_other_database() {
             return None;
@@ -50,6 +51,37 @@ pub(super) unsafe fn before(
             }
         }
         hashed
+    }
+}
+
+/// Nodes find the replicated database by its name, and trust what they find. The server refuses to rename or drop it only
+/// while somebody is connected: not on a copy, nor when a node has just started.
+unsafe fn keep_database(stmt: *const pg_sys::Node) {
+    let rename = stmt.cast::<pg_sys::RenameStmt>();
+    // SAFETY: each arm reads the node as what its tag says; names are C strings.
+    let name = unsafe {
+        match tag(stmt) {
+            NodeTag::T_DropdbStmt => bytes((*stmt.cast::<pg_sys::DropdbStmt>()).dbname),
+            NodeTag::T_RenameStmt if (*rename).renameType == ObjectType::OBJECT_DATABASE => {
+                bytes((*rename).subname)
+            }
+            _ => return,
+        }
+    };
+    let header = shmem::header();
+    let is_of_cluster = header.copied.load(Ordering::Acquire) != 0
+        || header.configured.load(Ordering::Acquire) != 0;
+    if is_of_cluster
+        && !is_other_database(&name)
+        && !rights::is_superuser(rights::User::current().role())
+    {
+        let name = String::from_utf8_lossy(&name);
+        report::error(
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            format!("permission denied to rename or drop database \"{name}\""),
+            "It is the database of a multimaster cluster, whose nodes find it by its name.",
+            "",
+        );
     }
 }
 

@@ -80,7 +80,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     finish(&from, &programs, &server, &notes)
         .context("the node has not joined yet; repair this and run the same command again")?;
     Notes::remove(&data)?;
-    if options.no_compare { Ok(()) } else { compare(&Node::new(&programs, &notes.own)) }
+    if options.no_compare {
+        Ok(())
+    } else {
+        compare(&Node::new(&programs, &notes.own).with_extension())
+    }
 }
 
 /// Looks whether the new node has what the others have.
@@ -107,7 +111,7 @@ fn reach(programs: &Path, from: &str) -> Result<Member> {
         node.has_extension().context("could not ask the node that --from names")?,
         "the database that --from names does not have the extension multimaster"
     );
-    let rows = node.ask(
+    let rows = node.with_extension().ask(
         "SELECT s.status, s.reason, n.id, n.conninfo FROM mtm.status() s LEFT JOIN mtm.nodes() n ON n.is_self",
         &[],
     );
@@ -115,7 +119,7 @@ fn reach(programs: &Path, from: &str) -> Result<Member> {
     let row: [String; 4] = row.and_then(|row| row.try_into().ok()).context("unexpected answer")?;
     let [status, reason, id, conninfo] = row;
     ensure!(status == "online", "the node that --from names is not online ({status}): {reason}");
-    Ok(Member { id, node: Node::new(programs, &conninfo) })
+    Ok(Member { id, node: Node::new(programs, &conninfo).with_extension() })
 }
 
 fn own_conninfo(options: &Options, from: &Member, notes: Option<&Notes>) -> Result<String> {
@@ -135,7 +139,8 @@ fn is_member(from: &Member, programs: &Path, own: &str, lost: Option<&str>) -> R
     let known = "SELECT id FROM mtm.nodes() WHERE conninfo = :'own'";
     let known = from.node.ask(known, &[("own", own)])?.into_iter().flatten().next();
     let Some(id) = known.filter(|id| Some(id.as_str()) != lost) else { return Ok(false) };
-    let online = Node::new(programs, own).one("SELECT status FROM mtm.status()", &[]);
+    let online =
+        Node::new(programs, own).with_extension().one("SELECT status FROM mtm.status()", &[]);
     ensure!(
         online.is_ok_and(|status| status == "online"),
         "node {id} of the cluster has this connection string; if it is lost, say --replace {id}"
@@ -278,11 +283,12 @@ fn finish(from: &Member, programs: &Path, server: &Server, notes: &Notes) -> Res
     let step = Step::begin("starting the server");
     server.start_unless_running(&own)?;
     step.end();
+    let own = own.with_extension();
     let members = "SELECT count(*) FROM mtm.nodes() WHERE is_self AND id = :'id'::int";
     if own.one(members, &[("id", node)])? == "0" {
         let step = Step::begin("joining the cluster");
         let origin = "SELECT conninfo FROM mtm.nodes() WHERE id = :'id'::int";
-        let origin = Node::new(programs, &from.node.one(origin, &[("id", copied)])?);
+        let origin = from.node.clone().at(&from.node.one(origin, &[("id", copied)])?);
         origin.ask("SELECT mtm.join_node(:'id'::int, :'end')", &[("id", node), ("end", end)])?;
         step.end();
     }

@@ -19,6 +19,8 @@ pub(crate) struct Node {
     version: Option<[u32; 2]>,
     /// What its sessions call themselves.
     application: &'static str,
+    /// Whether its sessions end at once if the database lacks the extension.
+    needs_extension: bool,
 }
 
 /// All databases, the one that a session is in first, then the cluster's.
@@ -44,11 +46,29 @@ const SETTINGS: &str = "SET statement_timeout = 0; SET client_encoding = 'UTF8';
      FROM unnest(ARRAY['idle_session_timeout', 'transaction_timeout']) AS t(name) \
      WHERE current_setting(name, true) IS NOT NULL \\gset\n";
 
+/// Ends a session in a database without the extension.
+const REQUIRE_EXTENSION: &str = "SELECT NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'multimaster') \
+     AS is_missing \\gset\n\\if :is_missing\n\
+     DO $$ BEGIN RAISE 'the database does not have the extension multimaster'; END $$;\n\\endif\n";
+
 impl Node {
     /// `programs` is where psql is.
     pub(crate) fn new(programs: &Path, conninfo: &str) -> Self {
         let (psql, conninfo) = (programs.join("psql"), conninfo.to_owned());
-        Self { psql, conninfo, database: None, version: None, application: "mtm_admin" }
+        Self {
+            psql,
+            conninfo,
+            database: None,
+            version: None,
+            application: "mtm_admin",
+            needs_extension: false,
+        }
+    }
+
+    /// The same for calls of the extension's functions. Where that is missing, anybody may have made functions of their
+    /// names: each session looks first.
+    pub(crate) fn with_extension(self) -> Self {
+        Self { needs_extension: true, ..self }
     }
 
     /// The same for an application's sessions: what an administrator writes stays on one node.
@@ -56,9 +76,10 @@ impl Node {
         Self { application: "mtmctl", ..self }
     }
 
-    /// Another one, asked through the same psql.
+    /// Another node of its cluster, asked through the same psql.
     pub(crate) fn at(self, conninfo: &str) -> Self {
         Self { conninfo: conninfo.to_owned(), database: None, version: None, ..self }
+            .with_extension()
     }
 
     /// The same server, in the database that has the extension: who wants to know how a node is, or monitors
@@ -76,7 +97,7 @@ impl Node {
             if let Ok(version) = version {
                 let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0));
                 let version = [numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)];
-                return Ok(Self { version: Some(version), ..place });
+                return Ok(Self { version: Some(version), ..place }.with_extension());
             }
         }
         bail!("no database of this server has the extension multimaster")
@@ -132,8 +153,9 @@ impl Node {
             .spawn()
             .with_context(|| format!("could not run \"{}\"", self.psql.display()))?;
         let input = psql.stdin.as_mut().context("psql has no input")?;
+        let looks = if self.needs_extension { REQUIRE_EXTENSION } else { "" };
         // If it has ended already, it says why when it is asked.
-        let _ = input.write_all(format!("{SETTINGS}{}", self.enters()).as_bytes());
+        let _ = input.write_all(format!("{SETTINGS}{}{looks}", self.enters()).as_bytes());
         Ok(psql)
     }
 

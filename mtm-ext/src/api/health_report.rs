@@ -323,7 +323,8 @@ fn ask_others() -> BTreeMap<NodeId, Result<Report, String>> {
 
 fn open(node: NodeId, deadline: Instant) -> Result<Opening, String> {
     let extra = [("application_name", cluster::ADMIN)];
-    Opening::start(&shmem::conninfo(node), &extra, deadline, ASK, "")
+    let ask = format!("{}; {ASK}", crate::pg::conn::REQUIRE_EXTENSION);
+    Opening::start(&shmem::conninfo(node), &extra, deadline, &ask, "")
         .map_err(|error| report::one_line(&error.to_string()))
 }
 

@@ -6,7 +6,7 @@
 //! 3. Slots; then sequences, replica identities and a pending configuration, in one transaction
 //!    per node; then the nodes take part. Whatever fails on the way is taken back.
 
-use super::members::connect;
+use super::members::connect_to_server;
 use super::same_data;
 use crate::pg::bgworker::{self, Caught};
 use crate::pg::conn::{Conn, ConnError, Rows};
@@ -275,13 +275,17 @@ const DEFAULT_NAME: &str = "SELECT substr(setting, length('application_name=') +
     FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) setting \
     WHERE datname = current_database() AND setrole = 0 AND setting ~* '^application_name='";
 
+/// Earlier releases let the extension be created in a schema whose owner can replace its functions.
+const STRANGER: &str = "SELECT r.rolname FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace \
+    JOIN pg_roles r ON r.oid = n.nspowner WHERE e.extname = 'multimaster' AND NOT r.rolsuper";
+
 fn ask(id: usize, conninfo: &str) -> Result<Node, Refusal> {
     if conninfo.len() > crate::pg::shmem::MAX_CONNINFO {
         let most = crate::pg::shmem::MAX_CONNINFO;
         let text = format!("the connection string is longer than {most} bytes");
         return Err(Refusal::Other(text));
     }
-    let mut conn = connect(conninfo, &[])?;
+    let mut conn = connect_to_server(conninfo, &[])?;
     let superuser =
         "SELECT rolsuper, rolname FROM pg_catalog.pg_roles WHERE rolname = current_user";
     let role = conn.query(superuser, &[])?;
@@ -297,6 +301,11 @@ fn ask(id: usize, conninfo: &str) -> Result<Node, Refusal> {
             "sessions of its database are called {name} by default; run ALTER DATABASE ... RESET application_name"
         )));
     }
+    if let Some(owner) = conn.query(STRANGER, &[])?.into_iter().flatten().flatten().next() {
+        return Err(Refusal::Other(format!(
+            "schema \"mtm\" belongs to role \"{owner}\", who is no superuser; drop it with the extension"
+        )));
+    }
     let rows = conn.query(&requirements::query(), &[])?;
     let facts = rows.first().and_then(|row| Facts::from_row(row));
     let facts = facts.ok_or_else(|| Refusal::Other("unexpected answer".to_owned()))?;
@@ -308,7 +317,9 @@ fn ask(id: usize, conninfo: &str) -> Result<Node, Refusal> {
 /// # Errors
 /// When there is none.
 pub fn replication(conninfo: &str) -> Result<(), ConnError> {
-    connect(conninfo, &[("replication", "database")])?.query("IDENTIFY_SYSTEM", &[]).map(|_| ())
+    connect_to_server(conninfo, &[("replication", "database")])?
+        .query("IDENTIFY_SYSTEM", &[])
+        .map(|_| ())
 }
 
 fn compare(nodes: &[Node], n: usize, problems: &mut Problems) {
@@ -496,7 +507,7 @@ const FREE_SLOTS: &str = "SELECT pg_catalog.pg_terminate_backend(active_pid, 500
 #[pg_extern]
 fn check_connection(conninfo: &str, server: &str) -> Option<String> {
     super::require_superuser("connect nodes of a multimaster cluster");
-    let found = connect(conninfo, &[]).and_then(|mut conn| {
+    let found = connect_to_server(conninfo, &[]).and_then(|mut conn| {
         let rows = conn.query(&format!("SELECT {}", requirements::SERVER), &[])?;
         replication(conninfo)?;
         Ok(rows.into_iter().flatten().next().flatten())

@@ -9,7 +9,7 @@
 //! Each step may be repeated: whatever fails on the way, the same call goes on from there.
 
 use super::init_cluster::replication;
-use super::members::connect;
+use super::members::connect_to_server;
 use super::members::{self, Member, check_io, refuse, refuse_value};
 use crate::config::{self, Config};
 use crate::pg::{conn, proc};
@@ -51,7 +51,8 @@ fn join_node(node_id: i32, backup_end_lsn: i64) {
             );
         }
     };
-    let conn = connect(&conninfo, &[]).and_then(|conn| replication(&conninfo).map(|()| conn));
+    let conn =
+        connect_to_server(&conninfo, &[]).and_then(|conn| replication(&conninfo).map(|()| conn));
     let conn = conn.unwrap_or_else(|error| {
         refuse_old();
         refuse(
@@ -120,8 +121,10 @@ fn expected(config: &Config, node: NodeId) -> (String, Lsn) {
 
 pub(super) fn ask(new: &mut Member, config: &Config) -> Copy {
     let id = new.id.to_string();
+    // Without the extension anybody may have made a function of that name.
     let is_there = "SELECT 1 FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n \
-         ON n.oid = p.pronamespace WHERE n.nspname = 'mtm' AND p.proname = 'copied_from'";
+         ON n.oid = p.pronamespace WHERE n.nspname = 'mtm' AND p.proname = 'copied_from' \
+         AND EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname = 'multimaster')";
     let rows = match new.ask(is_there, &[]) {
         None => Vec::new(),
         Some(_) => new.run(

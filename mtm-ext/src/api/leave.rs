@@ -73,7 +73,7 @@ fn have_dropped(config: &Config, me: NodeId) {
     let mut why = "no other node can be reached".to_owned();
     let mut detail = String::new();
     for (node, conninfo) in config.nodes.iter().filter(|(node, _)| others.contains(*node)) {
-        let asked = members::connect(conninfo, &[]).and_then(|mut conn| {
+        let asked = members::connect(conninfo).and_then(|mut conn| {
             let query = drop_query(&mut conn)?;
             conn.query(query, &[&me.to_string()])
         });
@@ -117,7 +117,7 @@ fn go_on_behind(config: &Config, me: NodeId) {
     let reached = config
         .nodes
         .iter()
-        .filter(|(node, conninfo)| *node == me || members::connect(conninfo, &[]).is_ok());
+        .filter(|(node, conninfo)| *node == me || members::connect(conninfo).is_ok());
     let reached = reached.map(|(node, _)| *node).collect::<NodeSet>();
     let failed = sequences::catch_up(me, reached).err();
     let missing = config.set().difference(reached);

@@ -1,6 +1,6 @@
 //! All nodes of the cluster at once, for what changes who they are.
 
-use crate::pg::conn::{Conn, ConnError, Rows};
+use crate::pg::conn::{Conn, ConnError, REQUIRE_EXTENSION, Rows};
 use crate::pg::{proc, shmem, xact};
 use crate::requirements::{self, Facts};
 use crate::{config, guc, machine, report};
@@ -83,7 +83,7 @@ pub fn check_io<T>(result: io::Result<T>) -> T {
 pub fn connect_all(config: &config::Config, nodes: NodeSet) -> Vec<Member> {
     let wanted = config.nodes.iter().filter(|(id, _)| nodes.contains(*id));
     let member = |(id, conninfo): &(NodeId, String)| {
-        let conn = connect(conninfo, &[]).unwrap_or_else(|error| failed(*id, &error));
+        let conn = connect(conninfo).unwrap_or_else(|error| failed(*id, &error));
         Member { id: *id, conninfo: conninfo.clone(), conn }
     };
     wanted.map(member).collect()
@@ -160,8 +160,18 @@ pub fn agree(wanted: impl Fn(&Configuration) -> Option<Configuration>) {
 /// Connects to a node as its administrator.
 ///
 /// # Errors
+/// When there is no connection, or the database lacks the extension.
+pub fn connect(conninfo: &str) -> Result<Conn, ConnError> {
+    let mut conn = connect_to_server(conninfo, &[])?;
+    conn.query(REQUIRE_EXTENSION, &[])?;
+    Ok(conn)
+}
+
+/// The same to any server: what is in its schema `mtm` may be anybody's.
+///
+/// # Errors
 /// When there is no connection.
-pub fn connect(conninfo: &str, extra: &[(&str, &str)]) -> Result<Conn, ConnError> {
+pub fn connect_to_server(conninfo: &str, extra: &[(&str, &str)]) -> Result<Conn, ConnError> {
     let mut keywords =
         vec![("application_name", crate::cluster::ADMIN), ("client_encoding", "UTF8")];
     keywords.extend_from_slice(extra);

@@ -152,6 +152,8 @@ fn connect_each(nodes: NodeSet) -> Result<Conns, Failure> {
     let connect = |node: NodeId| {
         let keywords = [("application_name", crate::cluster::ADMIN), ("client_encoding", "UTF8")];
         let conn = Conn::connect(&shmem::conninfo(node), &keywords, guc::connect_timeout());
+        let conn = conn
+            .and_then(|mut conn| conn.query(crate::pg::conn::REQUIRE_EXTENSION, &[]).map(|_| conn));
         conn.map(|conn| (node, conn)).map_err(|error| (node, error))
     };
     nodes.iter().map(connect).collect()

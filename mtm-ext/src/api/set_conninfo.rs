@@ -29,12 +29,12 @@ fn set_conninfo(node_id: i32, conninfo: &str) {
             "Start the node and check pg_hba.conf there, then try again.",
         )
     };
-    let conn = connect(conninfo, &[]).unwrap_or_else(unreachable);
+    let conn = connect(conninfo).unwrap_or_else(unreachable);
     let mut itself = Member { id: node, conninfo: conninfo.to_owned(), conn };
     let server = itself.ask(&format!("SELECT {SERVER}"), &[]).unwrap_or_default();
     let (mut others, mut untold) = (Vec::new(), Vec::new());
     for (id, way) in config.nodes.iter().filter(|(id, _)| *id != node && *id != config.me) {
-        match connect(way, &[]) {
+        match connect(way) {
             Ok(conn) => others.push(Member { id: *id, conninfo: way.clone(), conn }),
             Err(error) => untold.push((*id, error.to_string())),
         }

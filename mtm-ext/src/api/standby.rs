@@ -192,7 +192,7 @@ fn refuse_working(me: NodeId, lost: NodeId) {
 }
 
 fn connect(node: NodeId, conninfo: &str) -> Member {
-    let conn = members::connect(conninfo, &[]).unwrap_or_else(|error| {
+    let conn = members::connect(conninfo).unwrap_or_else(|error| {
         refuse(format!("could not connect to the standby: {error}"), "", "")
     });
     Member { id: node, conninfo: conninfo.to_owned(), conn }

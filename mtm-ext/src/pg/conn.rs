@@ -52,6 +52,13 @@ impl ConnError {
 /// What nodes ask each other begins with it: whoever looks at a server's sessions sees whose they are.
 pub const MARK: &str = "/* multimaster */ ";
 
+/// Fails in a database without the extension, where anybody may have made a schema `mtm` and functions in it. It comes
+/// before the first of them is called on a server that need not be a node, or not any more.
+pub const REQUIRE_EXTENSION: &str = "DO $$ BEGIN \
+    IF NOT EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname = 'multimaster') THEN \
+    RAISE object_not_in_prerequisite_state USING MESSAGE = 'the database does not have the extension multimaster'; \
+    END IF; END $$";
+
 /// Rows of text values; NULL is `None`.
 pub type Rows = Vec<Vec<Option<String>>>;
 

@@ -20,6 +20,16 @@ const LOOK_US: u64 = 250_000;
 /// How often to say again that both nodes are ONLINE: a late question may have come in between.
 const CLEAN_US: u64 = 5_000_000;
 
+/// Fails where anybody may have made functions of the referee's names, and where a superuser would call what an ordinary
+/// role can replace.
+const REQUIRE_REFEREE: &str = "DO $$ BEGIN \
+    IF NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'referee') THEN \
+    RAISE 'the database does not have the extension referee'; END IF; \
+    IF current_setting('is_superuser')::bool AND EXISTS (SELECT FROM pg_extension e \
+        JOIN pg_namespace n ON n.oid = e.extnamespace LEFT JOIN pg_proc p ON p.pronamespace = n.oid \
+        JOIN pg_roles r ON r.oid IN (n.nspowner, p.proowner) WHERE e.extname = 'referee' AND NOT r.rolsuper) THEN \
+    RAISE 'the extension referee belongs to an ordinary role: do not connect to it as a superuser'; END IF; END $$";
+
 /// What there is of the connection.
 enum State {
     Down { until: Instant },
@@ -183,7 +193,7 @@ impl Referee {
     fn open(&self) -> Result<Opening, ConnError> {
         let name = [("application_name", "mtm_referee")];
         // Changes nothing, and shows that the functions are there and may be called.
-        let first = call(Question::Clean(GenNum(0)));
+        let first = format!("{REQUIRE_REFEREE}; {}", call(Question::Clean(GenNum(0))));
         let deadline = proc::now().plus_us(answer_us());
         Opening::start(&self.conninfo, &name, deadline, &first, "")
     }

@@ -8,7 +8,7 @@ use super::reconnect::Renewal;
 use super::referee::Referee;
 use crate::health::{self, Cause};
 use crate::pg::bgworker;
-use crate::pg::conn::{Conn, ConnError, CopyIn};
+use crate::pg::conn::{Conn, ConnError, CopyIn, REQUIRE_EXTENSION};
 use crate::pg::connecting::{Opening, Progress};
 use crate::pg::proc;
 use crate::pg::shmem;
@@ -208,7 +208,8 @@ pub fn open_pipe(node: NodeId, timeout_s: u32, procedure: &str) -> Result<Openin
     let unknown = || ConnError::Connection("this node's own state is not known yet".to_owned());
     let claim = identity::claim(node).ok_or_else(unknown)?;
     let settings = format!(
-        "SELECT pg_catalog.count(pg_catalog.set_config(name, value, false)), {SERVER} \
+        "{REQUIRE_EXTENSION}; \
+         SELECT pg_catalog.count(pg_catalog.set_config(name, value, false)), {SERVER} \
          FROM (VALUES ('statement_timeout', '0'), ('lock_timeout', '0'), \
          ('idle_in_transaction_session_timeout', '0'), ('idle_session_timeout', '0'), \
          ('mtm_node.claim', '{claim}'), ('mtm_node.holder', '{}'), ('mtm_node.protocol', '{}'), \

@@ -107,6 +107,7 @@ fn connect(origin: &Config) -> Result<Conn, ConnError> {
     let extra = [("application_name", cluster::ADMIN), ("options", "-c statement_timeout=5s")];
     let mut conn = Conn::connect(conninfo, &extra, CONNECT_S.cast_signed())?;
     conn.limit_waits(Some(u64::from(CONNECT_S) * 1_000_000));
+    conn.query(crate::pg::conn::REQUIRE_EXTENSION, &[])?;
     Ok(conn)
 }
 

@@ -325,7 +325,8 @@ fn about_both(sides: &Sides) -> Result<Vec<String>> {
          FROM pg_largeobject_metadata HAVING count(*) > 0";
     found.extend(ask(&sides.new, objects)?);
     if is_node(&sides.new)? {
-        let status = sides.new.one("SELECT status FROM mtm.status()", &[])?;
+        let status =
+            sides.new.clone().with_extension().one("SELECT status FROM mtm.status()", &[])?;
         if status != "online" {
             found.push(format!("the node of the new side is not online: {status}"));
         }

@@ -50,7 +50,8 @@ fn answer(place: &Place, programs: &Path, name: &str) -> Result<Answer> {
         let [server, name, nodes] = [0, 1, 2].map(|i| field(i).to_owned());
         return Ok(Answer::Empty { server, name, nodes });
     }
-    let member = if field(3) == "t" { member(&node, &place.names.own)? } else { None };
+    let member =
+        if field(3) == "t" { member(&node.with_extension(), &place.names.own)? } else { None };
     Ok(member.unwrap_or(Answer::Other))
 }
 

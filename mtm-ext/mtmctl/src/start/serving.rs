@@ -53,7 +53,7 @@ fn drain(place: &Place, programs: &Programs) -> Result<()> {
     let (notice, timeout) = (place.stop / 6, place.stop / 3);
     let conninfo = place.local(&place.database);
     let node = Node::new(&programs.directory, &format!("{conninfo} connect_timeout=3"));
-    let id = node.one("SELECT my_node_id FROM mtm.status()", &[])?;
+    let id = node.with_extension().one("SELECT my_node_id FROM mtm.status()", &[])?;
     if id.is_empty() {
         return Ok(());
     }

@@ -419,9 +419,13 @@ fn on_each(
     nodes.iter_mut().map(one).collect()
 }
 
-/// An extension of an earlier version lacks the function.
-const REFUSE_LOG_WRITERS: &str = "DO $$ BEGIN IF pg_catalog.to_regprocedure('mtm.refuse_log_writers()') IS NOT NULL \
-     THEN PERFORM mtm.refuse_log_writers(); END IF; END $$";
+/// An extension of an earlier version lacks the function. Its library has it, unless that is as old.
+const REFUSE_LOG_WRITERS: &str = "DO $$ BEGIN \
+     IF to_regprocedure('mtm.refuse_log_writers()') IS NOT NULL THEN PERFORM mtm.refuse_log_writers(); RETURN; END IF; \
+     BEGIN EXECUTE (SELECT format('CREATE FUNCTION pg_temp.mtm_refuse_log_writers() RETURNS void LANGUAGE c AS %L, %L', \
+         probin, 'refuse_log_writers_wrapper') FROM pg_proc WHERE oid = 'mtm.status()'::regprocedure); \
+     EXCEPTION WHEN undefined_function THEN RETURN; END; \
+     PERFORM pg_temp.mtm_refuse_log_writers(); END $$";
 
 /// Makes the cluster. Returns the tables of this node that have no primary key.
 fn make(nodes: &mut [Node]) -> Result<Vec<String>, Failure> {

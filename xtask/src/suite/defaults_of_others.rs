@@ -57,6 +57,10 @@ fn cursors_from_before(a: &Arena) -> Result<()> {
     let refused = admin.refused(&init)?;
     let said = format!("{refused} {}", refused.detail);
     ensure!(said.contains(&format!("processes are {}.", user.backend()?)), "{said}");
+    admin.run("DROP EXTENSION multimaster; CREATE EXTENSION multimaster VERSION '1.5'")?;
+    let refused = admin.refused(&init)?;
+    ensure!(refused.detail.contains("processes are"), "with an earlier version: {refused}");
+    admin.run("ALTER EXTENSION multimaster UPDATE")?;
     drop(user);
     until("the cluster is made without him", Duration::from_secs(20), || {
         Ok(admin.run(&init).ok())

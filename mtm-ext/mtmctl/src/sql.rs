@@ -51,6 +51,11 @@ const REQUIRE_EXTENSION: &str = "SELECT NOT EXISTS (SELECT FROM pg_extension WHE
      AS is_missing \\gset\n\\if :is_missing\n\
      DO $$ BEGIN RAISE 'the database does not have the extension multimaster'; END $$;\n\\endif\n";
 
+/// Keeps the statements that follow from those who monitor a server. Only superusers can.
+const UNSEEN: &str = "SELECT count(set_config(name, 'off', false)) AS unseen \
+     FROM unnest(ARRAY['track_activities', 'pg_stat_statements.track_utility']) AS t(name) \
+     WHERE current_setting('is_superuser')::bool AND current_setting(name, true) IS NOT NULL \\gset\n";
+
 impl Node {
     /// `programs` is where psql is.
     pub(crate) fn new(programs: &Path, conninfo: &str) -> Self {
@@ -116,10 +121,11 @@ impl Node {
     /// Runs a statement, in which `:'name'` stands for a value. Returns rows of columns.
     ///
     /// The session is an administrator's, which nodes serve that are not online, too, unless this is
-    /// [`Self::for_application`].
+    /// [`Self::for_application`]. psql writes values into the text, and they may be passwords: `pg_stat_activity` does
+    /// not show a statement that has some.
     pub(crate) fn ask(&self, sql: &str, values: &[(&str, &str)]) -> Result<Vec<Vec<String>>> {
         let mut psql = self.run()?;
-        let mut input = String::new();
+        let mut input = if values.is_empty() { String::new() } else { UNSEEN.to_owned() };
         for (name, value) in values {
             let value = value.replace('\\', "\\\\").replace('\'', "\\'").replace('\n', "\\n");
             input.push_str(&format!("\\set {name} '{value}'\n"));
@@ -134,6 +140,11 @@ impl Node {
         let text = String::from_utf8_lossy(&output.stdout);
         let row = |line: &str| line.split(COLUMN).map(str::to_owned).collect();
         Ok(text.lines().map(row).collect())
+    }
+
+    /// [`Self::ask`] for statements that have passwords in them.
+    pub(crate) fn ask_unseen(&self, sql: &str) -> Result<Vec<Vec<String>>> {
+        self.ask(&format!("{UNSEEN}{sql}"), &[])
     }
 
     /// What leads a session into the database, where it is a new one.

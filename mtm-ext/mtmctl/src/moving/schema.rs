@@ -112,7 +112,7 @@ fn load_with(sides: &Sides, programs: &Path) -> Result<()> {
     let all = format!("BEGIN;\n{roles}\n{dump}\n{later}\n{MARK}\nCOMMIT;\n");
     sides
         .new
-        .ask(&all, &[])
+        .ask_unseen(&all)
         .context("the new side does not take the schema, and has nothing of it")?;
     Ok(())
 }

@@ -115,7 +115,11 @@ fn tell(found: &Found, short: &[Shortfall], apply: bool) -> Result<bool> {
     if !apply {
         println!("  in postgresql.conf, then restart the server:");
         for short in short {
-            println!("    {} = '{}'", short.name, short.needed.replace('\'', "''"));
+            println!(
+                "    {} = '{}'",
+                short.name,
+                short.needed.replace('\\', "\\\\").replace('\'', "''")
+            );
         }
         return Ok(false);
     }

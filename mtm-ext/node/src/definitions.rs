@@ -87,12 +87,12 @@ impl Finding {
         let is_of_sequence =
             self.object.starts_with("sequence ") || self.object.starts_with("identity of column ");
         if !is_of_sequence || self.expected.is_none() || is_advice(&self.repair) {
-            return self.repair.clone();
+            return for_any_session(&self.repair);
         }
         // BEGIN takes in what stands before it. At the beginning, an error would leave a transaction open.
         format!(
             "{}; SELECT mtm.adjust_sequences('{{}}', '{{}}', '{{}}'); BEGIN; COMMIT; SELECT mtm.alter_sequences()",
-            self.repair
+            for_any_session(&self.repair)
         )
     }
 
@@ -172,9 +172,32 @@ fn repair(object: &str, found: Option<&Definition>, expected: Option<&Definition
     }
 }
 
-/// `text` as a literal, where `standard_conforming_strings` is on.
+/// `text` as a literal, whatever `standard_conforming_strings` is. In some encodings of clients a backslash may be the
+/// end of the character before it: there it is written so that no other one is left over.
 fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
+    let mut literal = String::from(if text.contains('\\') { "E'" } else { "'" });
+    for c in text.chars() {
+        match c {
+            '\'' => literal.push_str("''"),
+            '\\' if literal.ends_with(|last: char| !last.is_ascii()) => literal.push_str(r"\134"),
+            '\\' => literal.push_str(r"\\"),
+            c => literal.push(c),
+        }
+    }
+    literal + "'"
+}
+
+/// A statement that means the same in every session. The server writes definitions for `standard_conforming_strings`,
+/// which the owner of a database can turn off for others.
+fn for_any_session(statement: &str) -> String {
+    if is_advice(statement) || !statement.contains('\\') {
+        return statement.to_owned();
+    }
+    let block = format!(
+        "BEGIN SET LOCAL standard_conforming_strings = on; EXECUTE {}; END",
+        literal(statement)
+    );
+    format!("DO {}", literal(&block))
 }
 
 fn array<'a>(texts: impl IntoIterator<Item = &'a String>) -> String {
@@ -384,6 +407,17 @@ mod tests {
         assert!(repair("sequence s", "ALTER").ends_with("COMMIT; SELECT mtm.alter_sequences()"));
         assert_eq!(repair("sequence s", "-"), BY_HAND);
         assert_eq!(repair("owner of sequence s", "ALTER"), "ALTER");
+    }
+
+    #[test]
+    fn backslashes_mean_the_same_in_every_session() {
+        assert_eq!(literal(r"a\'b"), r"E'a\\''b'");
+        assert_eq!(literal(r"ā\\b"), r"E'ā\134\\b'");
+        assert!(
+            for_any_session(r"CREATE TABLE t PARTITION OF p FOR VALUES IN ('\')")
+                .starts_with("DO E'")
+        );
+        assert_eq!(for_any_session(r"-- \"), r"-- \");
     }
 
     #[test]

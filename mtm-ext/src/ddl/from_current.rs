@@ -1,7 +1,7 @@
 //! `SET ... FROM CURRENT` in the definition of a role, a database or a function: the value of this
 //! session, which other nodes do not have by themselves.
 
-use crate::pg::parse::{bytes, elements, tag};
+use crate::pg::parse::{bytes, elements, literal, tag};
 use crate::report;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag};
@@ -37,7 +37,7 @@ pub(super) unsafe fn add(stmt: *mut pg_sys::Node, settings: &mut Vec<(Vec<u8>, V
                 PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
                 format!("cannot replicate SET {name} FROM CURRENT"),
                 "The other nodes execute schema changes with values of their own.",
-                &format!("Use SET {name} TO '{}'.", String::from_utf8_lossy(&value)),
+                &format!("Use SET {name} TO {}.", String::from_utf8_lossy(&literal(&value))),
             );
         }
         if !settings.iter().any(|(known, _)| known.eq_ignore_ascii_case(&name)) {

@@ -99,7 +99,8 @@ pub fn connect_timeout() -> i32 {
     connect_timeout_s(10).cast_signed()
 }
 
-/// Registers all settings. Only in `_PG_init` under `shared_preload_libraries`.
+/// Registers all settings. What changes the effect of other roles' code, such as a function that runs as its owner, is
+/// for superusers to set. Only in `_PG_init` under `shared_preload_libraries`.
 pub fn init() {
     GucRegistry::define_int_guc(
         c"multimaster.heartbeat_recv_timeout",
@@ -296,25 +297,25 @@ pub fn init() {
             c"multimaster.row_locks",
             c"Statements wait for rows that transactions of other nodes have changed or locked.",
             &ROW_LOCKS,
-            GucContext::Userset,
+            GucContext::Suset,
         ),
         (
             c"multimaster.advisory_locks",
             c"Advisory locks exclude sessions of all nodes.",
             &ADVISORY_LOCKS,
-            GucContext::Userset,
+            GucContext::Suset,
         ),
         (
             c"multimaster.notify_all_nodes",
             c"Sessions of all nodes hear the notifications of NOTIFY and pg_notify().",
             &NOTIFY_ALL_NODES,
-            GucContext::Userset,
+            GucContext::Suset,
         ),
         (
             c"multimaster.large_objects",
             c"Large objects that are created from now on are on all nodes.",
             &LARGE_OBJECTS,
-            GucContext::Userset,
+            GucContext::Suset,
         ),
         (
             c"multimaster.break_connection",

@@ -504,8 +504,8 @@ fn large_objects_that_are_in_the_way(a: &Arena) -> Result<()> {
     let object = "2000004243";
     role(a, "ots_oda")?;
     a.run(1, "CREATE ROLE ots_reader")?;
-    session_of(a, 3, "ots_oda")?.run(&format!(
-        "SET multimaster.large_objects = off; SELECT lo_from_bytea({object}, convert_to(repeat('own', 2000), 'UTF8'));
+    a.run(3, &format!(
+        "SET multimaster.large_objects = off; SET ROLE ots_oda; SELECT lo_from_bytea({object}, convert_to(repeat('own', 2000), 'UTF8'));
          COMMENT ON LARGE OBJECT {object} IS 'hers'; GRANT SELECT ON LARGE OBJECT {object} TO ots_reader"
     ))?;
     let three = a.cluster.node(3)?;

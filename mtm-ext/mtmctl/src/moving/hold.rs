@@ -14,8 +14,9 @@ const TRIES: [u64; 8] = [900, 900, 900, 900, 900, 2000, 900, 2000];
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Our own deadlocks are found first, where we may say so. Locks of a node stay on it.
-const SETTINGS: &str = "SET client_min_messages = warning; SET multimaster.row_locks = off; \
-     SELECT pg_catalog.set_config('deadlock_timeout', '100ms', false) \
+const SETTINGS: &str = "SET client_min_messages = warning; \
+     SELECT pg_catalog.set_config('deadlock_timeout', '100ms', false), \
+            pg_catalog.set_config('multimaster.row_locks', 'off', false) \
        FROM pg_catalog.pg_roles WHERE rolname = current_user AND rolsuper";
 /// The server lets writers go when it hears nothing for 4 s, and a lost commit cannot come back.
 const BEGIN: &str = "BEGIN; SET LOCAL idle_in_transaction_session_timeout = '4s'; SET LOCAL synchronous_commit = on";

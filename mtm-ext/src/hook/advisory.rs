@@ -4,6 +4,7 @@
 use super::{access, row_locks};
 use crate::locks::advisory::{self, Span};
 use crate::pg::{lockwait, proc, session, shmem, sqlrun, timeouts};
+use crate::transaction::writes_past_cluster;
 use crate::{dmq, guc, machine, report};
 use core::cell::{Cell, RefCell};
 use mtm_core::{GenNum, NodeId, NodeSet};
@@ -31,7 +32,8 @@ thread_local! {
 /// Takes a lock; `false` if another session has it and this one does not wait.
 pub fn lock(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
     // Workers and sessions of other nodes act for a session that has asked, or lock as their node's own.
-    if !guc::ADVISORY_LOCKS.get() || sqlrun::is_own() || !access::is_supervised() {
+    let is_client = || access::is_supervised() || writes_past_cluster::only_looks();
+    if !guc::ADVISORY_LOCKS.get() || sqlrun::is_own() || !is_client() {
         return advisory::take(key, mode, span, waits);
     }
     let me = proc::my_procno() as usize;

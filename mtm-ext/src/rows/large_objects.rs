@@ -206,6 +206,10 @@ pub fn made(object: Oid) {
         // The same query may make more.
         return choose_own_number();
     }
+    if writes_past_cluster::is_past() {
+        // Its number stays free on the other nodes.
+        writes_past_cluster::writes();
+    }
     ddl::keep_object_here(PAGES, object);
     if ddl::replicates() {
         warn();

@@ -5,6 +5,7 @@
 //! another node gives them to the server there.
 
 use super::wal_records::LogRecord;
+use super::writes_past_cluster;
 use crate::guc;
 use crate::pg::{proc, rights, session, shmem, sqlrun, xact};
 use core::cell::RefCell;
@@ -99,6 +100,9 @@ fn notify_here(channel: &[u8], payload: &[u8]) {
 }
 
 fn note(channel: &[u8], payload: &[u8]) {
+    if guc::NOTIFY_ALL_NODES.get() && writes_past_cluster::only_looks() {
+        writes_past_cluster::writes();
+    }
     let travels =
         guc::NOTIFY_ALL_NODES.get() && session::replicates() && session::writes(Protocol::THIRD);
     if travels {

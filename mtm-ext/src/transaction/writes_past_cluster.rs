@@ -53,6 +53,12 @@ pub fn may_write() -> bool {
     without_right().is_none()
 }
 
+/// Whether this session has the name but not the right. Its locks and notifications must not stay on this node either:
+/// they may be those of another role's function. Sessions that nodes open for a user's statement have the right.
+pub fn only_looks() -> bool {
+    is_past() && !session::login().superuser && !may_write()
+}
+
 /// Before a statement: an ERROR if it would have other people's sessions write past the cluster, or pass for a node's.
 ///
 /// # Safety

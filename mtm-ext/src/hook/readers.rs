@@ -43,7 +43,7 @@ pub fn await_promised(rows: Reach, take: &mut dyn FnMut()) -> Option<Waited> {
     if header.me().is_none()
         || xact::my_database() != header.database.load(Ordering::Relaxed)
         || session::is_peer(&xact::application_name())
-        || xact::is_application(session::CHECK)
+        || session::is_check()
     {
         return None;
     }
@@ -152,7 +152,7 @@ fn wait(look: &Look) -> bool {
         }
         shmem::node(|state| state.read(false));
         proc::check_interrupts();
-        if !serves && session::is_of_nodes(&xact::application_name()) {
+        if !serves && xact::is_application(session::ADMIN_NAME) {
             // Who looks after a node that serves nobody sees what there is.
             return true;
         }

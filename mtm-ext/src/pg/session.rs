@@ -71,6 +71,11 @@ pub fn is_peer(application: &str) -> bool {
     login().superuser && PEERS.contains(&application)
 }
 
+/// Whether this session compares the nodes' data.
+pub fn is_check() -> bool {
+    login().superuser && xact::is_application(CHECK)
+}
+
 /// Whether this process is in the replicated database of a node.
 pub fn is_in_cluster() -> bool {
     let header = shmem::header();

@@ -28,6 +28,8 @@ const HINT: &str = "Connect to another node. Here mtm.status() can be read, and 
 thread_local! {
     /// The transaction that got a snapshot while the node was not online.
     static OLD_SNAPSHOT: Cell<u32> = const { Cell::new(0) };
+    /// Whether this session was last seen under a name for which nobody waits who drains the node.
+    static UNCOUNTED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Looks at the machine, and remembers for all processes what is good news.
@@ -93,6 +95,7 @@ pub fn login(application: &str, database: &dyn Fn() -> u32) {
         leave_room_for_nodes();
     }
     if exempt {
+        UNCOUNTED.set(true);
         return;
     }
     let header = shmem::header();
@@ -104,13 +107,7 @@ pub fn login(application: &str, database: &dyn Fn() -> u32) {
         return;
     }
     if closed {
-        report::fatal(
-            PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW,
-            "[multimaster] node is being drained",
-            "",
-            "Connect to another node. SELECT mtm.resume(), with application_name = mtm_admin, takes \
-             clients again.",
-        );
+        refuse_drained();
     }
     let start = proc::now();
     loop {
@@ -128,6 +125,31 @@ pub fn login(application: &str, database: &dyn Fn() -> u32) {
                 report::fatal(PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW, message, &reason, HINT);
             }
         }
+    }
+}
+
+fn refuse_drained() -> ! {
+    report::fatal(
+        PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW,
+        "[multimaster] node is being drained",
+        "",
+        "Connect to another node. SELECT mtm.resume(), with application_name = mtm_admin, takes \
+         clients again.",
+    )
+}
+
+/// Anybody may look at a drained node as `mtm_admin`. Who gives up that name there is a new client.
+fn end_on_drained() {
+    let closed = clients::is_closed();
+    if !closed && !UNCOUNTED.get() || session::login().superuser {
+        return;
+    }
+    if xact::is_application(session::ADMIN_NAME) {
+        UNCOUNTED.set(true);
+    } else if !closed {
+        UNCOUNTED.set(false);
+    } else if UNCOUNTED.get() && !sqlrun::is_own() && is_supervised() {
+        refuse_drained();
     }
 }
 
@@ -195,6 +217,7 @@ pub fn statement(about: &dyn Fn() -> About) {
     if shmem::header().copied.load(Ordering::Acquire) != 0 {
         end_on_promoted();
     }
+    end_on_drained();
     let old = OLD_SNAPSHOT.get() != 0;
     if serves_for_sure() && !old {
         return;

@@ -70,6 +70,7 @@ mod objects;
 mod older_state;
 mod on_the_side;
 mod one_node;
+mod ordinary_roles;
 mod other_version;
 mod over_time;
 mod owners;
@@ -248,6 +249,7 @@ const GROUPS: &[&[Check]] = &[
     past_the_cluster::CHECKS,
     owners::CHECKS,
     names_of_nodes::CHECKS,
+    ordinary_roles::CHECKS,
     schemas_of_others::CHECKS,
     defaults_of_others::CHECKS,
     promises::CHECKS,

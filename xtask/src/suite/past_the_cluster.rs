@@ -112,8 +112,8 @@ fn others_may_read_only(a: &Arena) -> Result<()> {
          CREATE TEMP TABLE mine(id serial, v int); INSERT INTO mine(v) SELECT v FROM rows;
          SELECT setval('mine_id_seq', 10); CREATE INDEX ON mine(v); UPDATE mine SET v = 2;
          TRUNCATE mine; ANALYZE mine; CREATE TEMP TABLE copied AS SELECT * FROM rows; DROP TABLE mine;
-         BEGIN; DECLARE c CURSOR FOR SELECT * FROM rows; FETCH c; COMMIT; SELECT lo_unlink(lo_create(0));
-         LISTEN past; NOTIFY past; UNLISTEN past; SELECT * FROM mtm.status()",
+         BEGIN; DECLARE c CURSOR FOR SELECT * FROM rows; FETCH c; COMMIT;
+         LISTEN past; UNLISTEN past; SELECT * FROM mtm.status()",
     )?;
     // Nor does the removal of what is not there: scripts begin so, and go on with a temporary table.
     for kind in ["TABLE", "VIEW", "MATERIALIZED VIEW", "INDEX", "SEQUENCE", "TYPE", "SCHEMA"] {

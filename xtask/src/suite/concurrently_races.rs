@@ -41,9 +41,10 @@ fn an_open_change_is_waited_for(a: &Arena) -> Result<()> {
 /// It has the lock that its node needs for the statement, and needs the statement's on the statement's node.
 fn a_change_in_the_middle_gives_way(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE cr_mid(id int PRIMARY KEY, v int)")?;
-    for change in
-        ["ALTER TABLE cr_mid SET (fillfactor = 50)", "ALTER INDEX cr_mid_v RENAME TO cr_mid_w"]
-    {
+    for change in [
+        "SET multimaster.row_locks = off; ALTER TABLE cr_mid SET (fillfactor = 50)",
+        "ALTER INDEX cr_mid_v RENAME TO cr_mid_w",
+    ] {
         a.run(1, "CREATE INDEX cr_mid_v ON cr_mid(v)")?;
         let reader = writer(a, 1, "SELECT FROM cr_mid")?;
         during(a, 1, "DROP INDEX CONCURRENTLY cr_mid_v", || {

@@ -124,6 +124,7 @@ pub fn prepared() {
 /// XACT_EVENT_COMMIT: the commit record is durable, so the decision may leave; or it has left before.
 pub fn committed() {
     walwake::restore();
+    prepared_by_crash::transaction_ended();
     let gid = if let Some(gid) = group_commit::take_committed() {
         ANNOUNCED.set(Some(gid));
         gid
@@ -172,6 +173,7 @@ fn note_durable() {
 /// XACT_EVENT_ABORT.
 pub fn ended() {
     walwake::restore();
+    prepared_by_crash::transaction_ended();
     super::prepare_transaction::forget();
     AWAITED.set(None);
     let decided = DECIDED
@@ -324,9 +326,7 @@ pub(super) fn announce(
     note_durable();
     let start = proc::now();
     if !await_outcome(gid, !followers.is_empty(), kept, again) {
-        if kept {
-            prepared_by_crash::end(&gid);
-        }
+        prepared_by_crash::end();
         ANNOUNCED.set(None);
         free_mine();
         return Err(gid);
@@ -443,7 +443,7 @@ fn await_outcome(gid: Gid, leads: bool, mut kept: bool, again: bool) -> bool {
             kept = false;
             // If it is told already, its commit is near.
             if !shmem::node(|state| state.node().is_some_and(|mut node| node.keep(gid, false))) {
-                prepared_by_crash::end(&gid);
+                prepared_by_crash::end();
             }
         }
         let (missing, place) = (look.missing, look.place);

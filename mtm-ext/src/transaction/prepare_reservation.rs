@@ -4,6 +4,9 @@
 //! itself, so the kept one is given back right before. Then others could be faster, and what is promised,
 //! or decided, would fail. Therefore whatever this server prepares takes its place here first, one process at a
 //! time, and leaves as many free as were given back for a PREPARE that may not have come to take one.
+//!
+//! An own transaction that a crash would leave prepared needs a place only then. One is [spared](spare) for it while
+//! half of them are free; whoever finds no other waits for it, which takes as long as a commit.
 
 use crate::pg::{proc, shmem, sys};
 use core::cell::Cell;
@@ -69,14 +72,44 @@ impl Drop for Turn {
     }
 }
 
+/// How many places are neither taken nor promised.
+fn left() -> i64 {
+    // In this order: who has promised to take a place gives back the one that it has kept.
+    let free = free();
+    free - i64::from(shmem::header().promised_places.load(Ordering::Acquire))
+}
+
+/// Keeps a place free until [`spare_no_more`]. `false`, and nothing happened, if places are scarce.
+pub(super) fn spare() -> bool {
+    let spared = shmem::header().spared_places.fetch_add(1, Ordering::SeqCst) + 1;
+    // One process at most takes a place without knowing of this: there is one more for it.
+    let is_plenty = left() - i64::from(spared) > all() as i64 / 2;
+    if !is_plenty {
+        spare_no_more();
+    }
+    is_plenty
+}
+
+/// After the record that says that it is not needed: whoever gets the place is behind that in the log.
+pub(super) fn spare_no_more() {
+    shmem::header().spared_places.fetch_sub(1, Ordering::SeqCst);
+}
+
 /// Takes a place with `take`; an ERROR if all are taken or promised.
 pub fn take<R>(take: impl FnOnce() -> R) -> R {
-    let taken = {
-        let _turn = Turn::begin();
-        // In this order: who has promised to take a place gives back the one that it has kept.
-        let free = free();
-        let promised = shmem::header().promised_places.load(Ordering::Acquire);
-        (all() == 0 || free > i64::from(promised)).then(take)
+    let taken = loop {
+        let turn = Turn::begin();
+        let left = left();
+        if all() == 0 || left > i64::from(shmem::header().spared_places.load(Ordering::SeqCst)) {
+            break Some(take());
+        }
+        if left <= 0 {
+            break None;
+        }
+        // No more are spared now, and those that are will be free soon.
+        drop(turn);
+        proc::wait(None, Some(1_000));
+        proc::check_interrupts();
     };
     let Some(taken) = taken else {
         crate::report::error(

@@ -12,8 +12,8 @@
 //! Redo begins at the last checkpoint. No checkpoint is completed while such a transaction is neither committed nor
 //! rolled back, so none is announced before the one from which redo begins.
 
-use super::commit_record;
 use super::wal_records::LogRecord;
+use super::{commit_record, prepare_reservation};
 use crate::pg::shmem;
 use crate::pg::{compat, walscan, walwake, xact};
 use compat::server::{TWO_PHASE_END, TWO_PHASE_LOCK, TWO_PHASE_MULTIXACT, TWO_PHASE_STATE_LOCK};
@@ -33,29 +33,44 @@ const MOST: usize = 32;
 /// Between two looks at what has ended meanwhile, while redo goes on.
 const LOOK_AFTER: usize = 1024;
 
+thread_local! {
+    /// The name under which a crash would leave the running transaction prepared.
+    static KEPT: Cell<Option<Gid>> = const { Cell::new(None) };
+}
+
 /// Writes what leaves the running transaction prepared after a crash, and keeps checkpoints from being
 /// completed until it ends, or [`end`]. `false`, and nothing happened, if it did something that only its own
-/// commit can do. Before it is announced.
+/// commit can do, or if there might be no place for it. Before it is announced.
 pub fn begin(gid: &Gid, xid: LocalXid, children: &[u32]) -> bool {
     if !is_possible() {
         return false;
     }
     let tables: Vec<u32> =
         xact::row_locked_relations().into_iter().map(|oid| oid.to_u32()).collect();
-    if tables.len() + children.len() > MOST {
+    if tables.len() + children.len() > MOST || !prepare_reservation::spare() {
         return false;
     }
+    KEPT.set(Some(*gid));
     // SAFETY: this process' flags, which the end of its transaction clears.
     unsafe { (*pg_sys::MyProc).delayChkptFlags |= pg_sys::DELAY_CHKPT_COMPLETE as i32 };
     LogRecord::Kept(Kept { gid: *gid, xid, children: children.to_vec(), tables }).write();
     true
 }
 
-/// A crash loses it from now on.
-pub fn end(gid: &Gid) {
-    LogRecord::Closed(gid).write();
+/// A crash loses it from now on, if it did not before.
+pub fn end() {
+    let Some(gid) = KEPT.get() else { return };
+    LogRecord::Closed(&gid).write();
+    transaction_ended();
     // SAFETY: as above. No checkpoint that the record is not part of is completed before.
     unsafe { (*pg_sys::MyProc).delayChkptFlags &= !(pg_sys::DELAY_CHKPT_COMPLETE as i32) };
+}
+
+/// The record of the running transaction's end is written.
+pub fn transaction_ended() {
+    if KEPT.take().is_some() {
+        prepare_reservation::spare_no_more();
+    }
 }
 
 /// Whether the running transaction has changed nothing but rows.

@@ -111,6 +111,8 @@ pub struct Header {
     pub takes_place: AtomicU32,
     /// Places that were given back for the server's own PREPARE, which may not have taken them yet.
     pub promised_places: AtomicI32,
+    /// Places that own transactions would need after a crash: see `transaction::prepared_by_crash`.
+    pub spared_places: AtomicI32,
     /// How far this node sends its clients away, see `api::clients`.
     pub draining: AtomicU32,
     /// What was counted since the start.

@@ -13,7 +13,7 @@
 //! rolled back, so none is announced before the one from which redo begins.
 
 use super::wal_records::LogRecord;
-use super::{commit_record, prepare_reservation};
+use super::{commit_record, group_record, prepare_reservation};
 use crate::pg::shmem;
 use crate::pg::{compat, walscan, walwake, xact};
 use compat::server::{TWO_PHASE_END, TWO_PHASE_LOCK, TWO_PHASE_MULTIXACT, TWO_PHASE_STATE_LOCK};
@@ -73,8 +73,12 @@ pub fn transaction_ended() {
     }
 }
 
-/// Whether the running transaction has changed nothing but rows.
+/// Whether the running transaction has changed nothing but rows, and nobody needs its commit record.
 fn is_possible() -> bool {
+    // A subscriber that asks for prepared transactions cannot take a COMMIT PREPARED without a PREPARE.
+    if shmem::header().peers_set().is_empty() || group_record::is_decoded_by_others() {
+        return false;
+    }
     let mut file = false;
     let mut messages = null_mut();
     // SAFETY: reads the state of this process' transaction. What it gives is in the transaction's memory.

@@ -1,7 +1,8 @@
 //! What a node writes into its log before it announces a transaction, so that a crash leaves it prepared.
 //!
 //! The rows are in the log already, as every server writes them; what is missing is who holds them. The record counts
-//! from the announcement on, until the transaction ends or a record `mtm-abort` or `mtm-closed` takes it back.
+//! from the announcement on, until the transaction ends or a record `mtm-abort` or `mtm-closed` takes it back. It has the
+//! replication origin `DoNotReplicateId`, which no user can give; release 1.5 wrote it without.
 //!
 //! Layout (version 1): version byte, gid (17 bytes), the transaction's number (8), number of its subtransactions (4),
 //! theirs (4 each), number of tables in which it has rows (4), their oids (4 each).

@@ -266,6 +266,15 @@ pub unsafe fn writer_at(state: *mut pg_sys::XLogReaderState) -> u32 {
     unsafe { record_at(state) }.xid
 }
 
+/// The replication origin of what a reader has just read; 0 for none.
+///
+/// # Safety
+/// A record was read.
+pub unsafe fn origin_at(state: *mut pg_sys::XLogReaderState) -> pg_sys::RepOriginId {
+    // SAFETY: the caller's promise.
+    unsafe { (*(*state).record).record_origin }
+}
+
 /// Whether a reader has just read that a server had stopped, or had recovered.
 ///
 /// # Safety

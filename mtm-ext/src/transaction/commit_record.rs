@@ -97,6 +97,25 @@ pub fn mark_origin(announcement: Lsn) {
     Origin { id: DO_NOT_REPLICATE, lsn: announcement.0, timestamp }.mark();
 }
 
+/// Runs `write`, which does nothing but write one message into the log, with a mark that no user can give:
+/// PostgreSQL numbers no replication origin so.
+pub fn marked<R>(write: impl FnOnce() -> R) -> R {
+    struct Back(Origin);
+    impl Drop for Back {
+        fn drop(&mut self) {
+            self.0.set();
+        }
+    }
+    let back = Back(Origin::current());
+    Origin { id: DO_NOT_REPLICATE, ..back.0 }.set();
+    write()
+}
+
+/// Whether a record with this origin has our mark.
+pub const fn is_marked(origin: pg_sys::RepOriginId) -> bool {
+    origin == DO_NOT_REPLICATE
+}
+
 /// Tags rows written by this process as `origin`'s, so that they are not sent on.
 pub fn mark_rows_of(origin: mtm_core::NodeId) {
     // Only the number gets into row records.

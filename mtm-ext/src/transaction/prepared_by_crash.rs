@@ -53,7 +53,8 @@ pub fn begin(gid: &Gid, xid: LocalXid, children: &[u32]) -> bool {
     KEPT.set(Some(*gid));
     // SAFETY: this process' flags, which the end of its transaction clears.
     unsafe { (*pg_sys::MyProc).delayChkptFlags |= pg_sys::DELAY_CHKPT_COMPLETE as i32 };
-    LogRecord::Kept(Kept { gid: *gid, xid, children: children.to_vec(), tables }).write();
+    let kept = Kept { gid: *gid, xid, children: children.to_vec(), tables };
+    commit_record::marked(|| LogRecord::Kept(kept).write());
     true
 }
 
@@ -97,8 +98,8 @@ thread_local! {
     static CORE: Cell<[Option<Redo>; 2]> = const { Cell::new([None; 2]) };
     /// What redo has found, by number; some of it has ended.
     static FOUND: RefCell<BTreeMap<u32, Found>> = const { RefCell::new(BTreeMap::new()) };
-    /// Whose abort was accepted before redo came to them.
-    static TAKEN_BACK: RefCell<TakenBack> = RefCell::default();
+    /// Whose abort was accepted before redo came to them, by database.
+    static TAKEN_BACK: RefCell<BTreeMap<u32, TakenBack>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// One that redo has found.
@@ -142,7 +143,9 @@ unsafe extern "C-unwind" fn redo_own(reader: *mut pg_sys::XLogReaderState) {
         } else if let Some(oldest) = walscan::oldest_running(reader) {
             // The commit log may not know them any more when they are looked for.
             FOUND.with_borrow_mut(|found| found.retain(|_, one| one.kept.xid >= oldest));
-            TAKEN_BACK.with_borrow_mut(|taken_back| taken_back.forget_before(oldest));
+            TAKEN_BACK.with_borrow_mut(|all| {
+                all.values_mut().for_each(|taken_back| taken_back.forget_before(oldest));
+            });
         }
         if let Some(core) = CORE.get()[1] {
             core(reader);
@@ -157,7 +160,7 @@ unsafe extern "C-unwind" fn note(reader: *mut pg_sys::XLogReaderState) {
         return;
     };
     // In other databases anybody may write messages. A standby that is older than the cluster does not know which is
-    // ours: there a transaction can only speak of itself.
+    // ours: there a message speaks only for its own database.
     let ours = shmem::header().database.load(Ordering::Relaxed);
     // SAFETY: a variable of the process that recovers.
     let follows_another = unsafe { pg_sys::ArchiveRecoveryRequested };
@@ -165,25 +168,32 @@ unsafe extern "C-unwind" fn note(reader: *mut pg_sys::XLogReaderState) {
     if is_foreign {
         return;
     }
-    // SAFETY: as above.
-    let writer = unsafe { walscan::writer_at(reader) };
+    // SAFETY: a record was read.
+    let (writer, origin) = unsafe { (walscan::writer_at(reader), walscan::origin_at(reader)) };
+    // Release 1.5 gave no mark. Only a node knows that users may not write messages: the server that a standby or a
+    // restore follows may have left its cluster.
+    let is_trusted =
+        commit_record::is_marked(origin) || shmem::header().me().is_some() && !follows_another;
     FOUND.with_borrow_mut(|found| match prefix {
         KEPT_PREFIX => {
             // One that cannot be read is of a later release, and found out after the start.
-            if let Ok(kept) = Kept::decode(content)
-                && (ours != 0 || kept.xid.short() == writer)
+            if is_trusted
+                && let Ok(kept) = Kept::decode(content)
+                && kept.xid.short() == writer
             {
                 if found.len() % LOOK_AFTER == LOOK_AFTER - 1 {
                     found.retain(|xid, _| !has_ended(*xid));
                 }
-                if !TAKEN_BACK.with_borrow_mut(|taken_back| taken_back.remove(&kept.gid)) {
+                if !taken_back(database, |taken_back| taken_back.remove(&kept.gid)) {
                     found.insert(kept.xid.short(), Found { kept, database, announced: false });
                 }
             }
         }
         PREFIX => {
-            let announced = Announcement::decode(content);
-            if let Some(one) = announced.ok().and_then(|it| found.get_mut(&it.xid.short())) {
+            if let Ok(announced) = Announcement::decode(content)
+                && let Some(one) = found.get_mut(&announced.xid.short())
+                && (one.database, one.kept.gid) == (database, announced.gid)
+            {
                 one.announced = true;
             }
         }
@@ -193,14 +203,18 @@ unsafe extern "C-unwind" fn note(reader: *mut pg_sys::XLogReaderState) {
                 found.retain(|_, one| one.kept.gid != gid || one.database != database);
                 // It is accepted by whoever hears of a conflict, perhaps before the transaction is announced.
                 let is_own = |one: &Found| one.kept.gid.origin == gid.origin;
-                if found.len() == before && found.values().next().is_none_or(is_own) {
-                    TAKEN_BACK
-                        .with_borrow_mut(|taken_back| taken_back.insert(gid, walscan::next_xid()));
+                let other = found.values().find(|one| one.database == database);
+                if found.len() == before && other.is_none_or(is_own) {
+                    taken_back(database, |taken_back| taken_back.insert(gid, walscan::next_xid()));
                 }
             }
         }
         _ => {}
     });
+}
+
+fn taken_back<R>(database: u32, body: impl FnOnce(&mut TakenBack) -> R) -> R {
+    TAKEN_BACK.with_borrow_mut(|all| body(all.entry(database).or_default()))
 }
 
 /// Whether redo has come by its end.
@@ -218,15 +232,6 @@ unsafe extern "C-unwind" fn prepare_all() {
         let file = compat::two_phase_file(kept.xid);
         // It is there if redo was interrupted after this.
         if !announced || has_ended(xid) || std::path::Path::new(&file).exists() {
-            continue;
-        }
-        // Those of a user's message: parts of a transaction come after it, and end with it.
-        let (from, next) = (xid.wrapping_add(1), walscan::next_xid().short());
-        let is_part =
-            |child: &u32| child.wrapping_sub(from) < next.wrapping_sub(from) && !has_ended(*child);
-        if shmem::header().database.load(Ordering::Relaxed) == 0
-            && !kept.children.iter().all(is_part)
-        {
             continue;
         }
         let state = state(&kept, database);

@@ -6,15 +6,19 @@ use super::checks;
 use super::failing::said_since;
 use super::failover::{GO_ON_WITHIN, all_is_well, all_online};
 use super::load::{Plan, under_load};
-use crate::cluster::Kind;
+use crate::cluster::{Kind, create_database};
 use crate::server::Server;
 use crate::wait::until;
 use anyhow::{Result, ensure};
+use mtm_core::{Gid, LocalXid};
+use mtm_logrep::announcement::{Announcement, KEPT_PREFIX, PREFIX};
+use mtm_logrep::kept::Kept;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 checks!("early":
     nothing_acknowledged_is_lost,
     a_standby_hides_nothing,
+    users_messages_prepare_nothing,
 );
 
 /// What a server says that finds such a transaction in its log.
@@ -121,4 +125,52 @@ fn a_standby_hides_nothing(a: &Arena) -> Result<()> {
     })?;
     standby.kill()?;
     own.cluster.destroy()
+}
+
+/// On a server that is no node everybody may write messages into the log. Its standby takes none of them for ours.
+fn users_messages_prepare_nothing(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (port, home) = (a.cluster.free_ports(2)?, a.cluster.dir.join("no-node"));
+    let primary = Server::new(8, &home.join("primary"), port);
+    let standby = Server::new(9, &home.join("standby"), port + 1);
+    let result = write_messages(a, &primary, &standby);
+    standby.kill()?;
+    primary.kill()?;
+    result?;
+    Ok(std::fs::remove_dir_all(home)?)
+}
+
+fn write_messages(a: &Arena, primary: &Server, standby: &Server) -> Result<()> {
+    primary.initdb()?;
+    primary.configure(&a.cluster.node_settings(primary)?)?;
+    primary.start()?;
+    create_database(primary)?;
+    standby.clone_from(primary, "standby")?;
+    standby.configure(&[("port".to_owned(), standby.port.to_string())])?;
+    standby.start()?;
+    let user = primary.connect()?;
+    user.run("CREATE ROLE e_writer; SET ROLE e_writer")?;
+    user.run("BEGIN")?;
+    let xid = LocalXid(user.one("SELECT pg_current_xact_id()")?.parse()?);
+    let gid: Gid = "MTM-1-1-1".parse()?;
+    let (mut kept, mut announced) = (Vec::new(), Vec::new());
+    Kept { gid, xid, children: Vec::new(), tables: Vec::new() }.encode(&mut kept);
+    Announcement::encode(&gid, xid, std::iter::empty(), &mut announced);
+    let emit = "SELECT pg_logical_emit_message(false, $1::text, $2::bytea)";
+    user.execute(emit, &[&KEPT_PREFIX, &kept])?;
+    user.execute(emit, &[&PREFIX, &announced])?;
+    // Its commit flushes them.
+    primary.connect()?.run("CREATE TABLE e_before()")?;
+    crash(primary)?;
+    primary.start()?;
+    primary.connect()?.run("CREATE TABLE e_after()")?;
+    until("the standby has read on", GO_ON_WITHIN, || {
+        Ok(Some(standby.connect()?.run("TABLE e_after")?))
+    })?;
+    for server in [primary, standby] {
+        ensure!(said_since(server, 0, PREPARED)? == 0, "server {} has prepared it", server.id);
+    }
+    Ok(())
 }

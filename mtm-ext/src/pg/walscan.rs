@@ -254,7 +254,8 @@ pub unsafe fn message_at<'a>(
     state: *mut pg_sys::XLogReaderState,
 ) -> Option<(u32, &'a str, &'a [u8])> {
     // SAFETY: the caller's promise.
-    unsafe { record_at(state) }.parts()
+    let record = unsafe { record_at(state) };
+    (u32::from(record.kind) == pg_sys::RmgrIds::RM_LOGICALMSG_ID).then(|| record.parts())?
 }
 
 /// The transaction that has written what a reader has just read; 0 for none.

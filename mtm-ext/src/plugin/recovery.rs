@@ -14,22 +14,27 @@ use super::shared::{
 };
 use super::state::Prepared;
 use crate::pg::reorder_buffer as flags;
+use crate::pg::walscan;
 use crate::rows::Encoded;
+use crate::transaction::commit_record;
 use core::ffi::{CStr, c_char, c_int};
 use mtm_core::{Gid, Lsn};
 use mtm_logrep::announcement::{
-    Announcement, DDL_PREFIX, MARKER_PREFIX, PARALLEL_SAFE_PREFIX, PREFIX, SYNCPOINT_PREFIX,
-    USER_PREFIX, USER_PREPARED_PREFIX,
+    Announcement, DDL_PREFIX, KEPT_PREFIX, MARKER_PREFIX, PARALLEL_SAFE_PREFIX, PREFIX,
+    SYNCPOINT_PREFIX, USER_PREFIX, USER_PREPARED_PREFIX,
 };
 use mtm_logrep::ddl::Rows;
 use mtm_logrep::early::Early;
 use mtm_logrep::journal::{self, Forgotten, ParallelSafe, UserPrepared, UserWork};
+use mtm_logrep::kept::Kept;
 use mtm_logrep::row::RowWriter;
 use mtm_logrep::stream::StreamMessage;
 use pgrx::{PgSqlErrorCode, ereport, pg_sys};
 
 /// Length of the head of [`StreamMessage::ReplayPiece`].
 const HEAD_BYTES: usize = 1;
+/// Between two looks at which kept transactions have ended.
+const LOOK_AFTER: usize = 1024;
 
 /// Makes this stream one for a recovering peer.
 ///
@@ -53,8 +58,24 @@ pub(super) unsafe fn take_over(ctx: Context) {
     }
 }
 
+/// Nothing is left out. Core asks this of every message, also before the place where the stream begins, from
+/// which on it hands them over: so here are found all that a crash may have left prepared. No PREPARE record names them.
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn filter_by_origin(_ctx: Context, _origin: pg_sys::RepOriginId) -> bool {
+unsafe extern "C-unwind" fn filter_by_origin(ctx: Context, origin: pg_sys::RepOriginId) -> bool {
+    // SAFETY: within a callback, which core calls for the record that it has just read.
+    unsafe {
+        if commit_record::is_marked(origin)
+            && let Some((_, KEPT_PREFIX, content)) = walscan::message_at((*ctx).reader)
+            && let Ok(Kept { gid, xid, children, .. }) = Kept::decode(content)
+        {
+            let kept = &mut plugin(ctx).recovery.kept;
+            if kept.len() % LOOK_AFTER == LOOK_AFTER - 1 {
+                let find = |xid| flags::find((*ctx).reorder, |txn| (*txn).xid.into_inner() == xid);
+                kept.retain(|_, (xid, _)| find(*xid).is_some());
+            }
+            kept.insert(gid, (xid.short(), children));
+        }
+    }
     false
 }
 
@@ -291,6 +312,7 @@ unsafe fn parallel_safe(ctx: Context, lsn: Lsn, content: &[u8]) {
         }
         for (gid, accepted_abort) in safe.held {
             let local = safe.users.iter().find(|(user, _)| *user == gid).map(|(_, local)| *local);
+            let local = local.or_else(|| gather_kept(ctx, &gid, lsn));
             let is_it = |txn: Txn| match local {
                 Some(local) => (*txn).xid.into_inner() == local,
                 None => flags::name(txn).or_else(|| flags::marker(txn)) == Some(gid),
@@ -302,6 +324,23 @@ unsafe fn parallel_safe(ctx: Context, lsn: Lsn, content: &[u8]) {
             }
         }
         send(ctx, &StreamMessage::ParallelSafe { num: safe.num, lsn });
+    }
+}
+
+/// The number of a held transaction, if a crash has left it prepared. Its parts belong to it from here on.
+///
+/// # Safety
+/// Within the callback of a non-transactional message, whose end is `lsn`.
+unsafe fn gather_kept(ctx: Context, gid: &Gid, lsn: Lsn) -> Option<u32> {
+    // SAFETY: the caller's promise. Core does the same at a commit record, and passes over parts that it does not have.
+    unsafe {
+        let (xid, parts) = plugin(ctx).recovery.kept.get(gid)?.clone();
+        // It may have been rolled back, and have come again from a donor.
+        let txn = flags::find((*ctx).reorder, |txn| (*txn).xid.into_inner() == xid)?;
+        for part in parts {
+            pg_sys::ReorderBufferCommitChild((*ctx).reorder, (*txn).xid, part.into(), lsn.0, lsn.0);
+        }
+        Some(xid)
     }
 }
 

@@ -119,11 +119,21 @@ pub(super) struct Recovery {
     pub(super) prepared: Option<Prepared>,
     /// A user's transaction that a record just read ends: its number.
     pub(super) ends_users: Option<u32>,
+    /// Own transactions that a crash may have left prepared, with their numbers and those of their parts; some
+    /// have ended.
+    pub(super) kept: BTreeMap<Gid, (u32, Vec<u32>)>,
 }
 
 impl Recovery {
     pub(super) const fn new(hold: Option<GenNum>) -> Self {
-        Self { hold, sent: false, failure: None, prepared: None, ends_users: None }
+        Self {
+            hold,
+            sent: false,
+            failure: None,
+            prepared: None,
+            ends_users: None,
+            kept: BTreeMap::new(),
+        }
     }
 }
 

@@ -132,12 +132,14 @@ const HOLDERS: &str = "SELECT pg_catalog.string_agg(DISTINCT p.gid, ', ') \
      JOIN pg_catalog.pg_locks l ON l.virtualtransaction = '-1/' || p.transaction::text \
      JOIN mtm.sequence_definitions d ON d.sequence = l.relation \
      WHERE p.database = pg_catalog.current_database() \
-     AND ($1 OR NOT pg_catalog.starts_with(p.gid, 'MTM-'))";
+     AND ($1 OR NOT pg_catalog.starts_with(p.gid, 'MTM-') OR pg_catalog.starts_with(p.gid, $2))";
 
 /// The definitions of sequences are about to change, which would wait for ever.
 fn refuse_holders() {
     let is_copy = check_io(config::copied()).is_some();
-    let ask = || Spi::get_one_with_args::<String>(HOLDERS, &[is_copy.into()]);
+    // What a crash has left of this node's own commits only other nodes would end.
+    let own = shmem::header().me().map(|me| format!("MTM-{me}-"));
+    let ask = || Spi::get_one_with_args::<String>(HOLDERS, &[is_copy.into(), own.into()]);
     let holders = sqlrun::with_own_names(ask);
     if let Some(gids) = holders.unwrap_or_else(|error| pgrx::error!("{error}")) {
         report::error(

@@ -93,6 +93,15 @@ impl Groups {
         }
     }
 
+    /// One who follows leads from now on, and the leader follows.
+    pub const fn hand_over(&mut self, leader: i32, to: i32) {
+        if let Some(gathering) = &mut self.gathering
+            && gathering.leader == leader
+        {
+            gathering.leader = to;
+        }
+    }
+
     /// The leader goes away before they leave.
     pub fn disperse(&mut self, leader: i32) {
         self.gathering = self.gathering.filter(|gathering| gathering.leader != leader);
@@ -134,6 +143,18 @@ mod tests {
         assert!(groups.leave(3, Instant(8)));
         assert_eq!(groups.arrive(5, Instant(9)), Arrival::Leads, "two are under way again");
         assert!(groups.leave(5, Instant(9 + PATIENCE_US)), "they may wait for it");
+    }
+
+    #[test]
+    fn who_takes_the_lead_does_not_wait_anew() {
+        let mut groups = Groups::NONE;
+        assert_eq!([1, 2].map(|who| groups.arrive(who, Instant(0))), [Arrival::Alone; 2]);
+        assert_eq!(groups.arrive(3, Instant(5)), Arrival::Leads);
+        assert_eq!(groups.arrive(4, Instant(500)), Arrival::Follows(3));
+        groups.hand_over(3, 4);
+        assert_eq!(groups.arrive(5, Instant(600)), Arrival::Follows(4));
+        assert!(!groups.leave(4, Instant(700)));
+        assert!(groups.leave(4, Instant(5 + PATIENCE_US)));
     }
 
     proptest! {

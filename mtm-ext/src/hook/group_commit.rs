@@ -1,6 +1,6 @@
 //! Group commit: small transactions that are announced, decided and committed together (specs/adr/0008).
 //!
-//! One process leads: it announces all of them under the name of its own transaction, and writes one
+//! The process of the oldest leads: it announces all of them under the name of its own transaction, and writes one
 //! commit record for all. The others wait for it. To all other nodes they are one transaction. If that is
 //! refused, for whatever reason, each of them is where it was before, and is announced for itself.
 
@@ -58,19 +58,47 @@ pub(super) fn decide(xid: LocalXid) -> Lsn {
     decided.unwrap_or_else(|| commit::decide_alone(xid, None))
 }
 
+/// What a leader does next.
+enum Turn {
+    Wait,
+    Leave(Vec<u32>),
+    /// An older transaction has come, and leads.
+    Follow,
+    GiveUp,
+}
+
 /// Waits for room and company. `None` if it is to go alone.
 fn lead(xid: LocalXid) -> Option<Lsn> {
     LEADS.set(true);
     let followers = loop {
-        if let Some(followers) = shmem::node(|state| state.leave()) {
-            break followers;
+        let interrupted = proc::interrupted();
+        let turn = shmem::node(|state| {
+            if state.mine().follows.is_some() {
+                Turn::Follow
+            } else if let Some(followers) = state.leave() {
+                Turn::Leave(followers)
+            } else if interrupted {
+                // Nobody takes the lead from here on.
+                state.groups.disperse(proc::my_procno());
+                Turn::GiveUp
+            } else {
+                Turn::Wait
+            }
+        });
+        match turn {
+            // It may follow by now.
+            Turn::Wait => wait(PATIENCE_US),
+            Turn::Leave(followers) => break followers,
+            Turn::Follow => {
+                LEADS.set(false);
+                return follow();
+            }
+            Turn::GiveUp => {
+                release(Follower::Alone(None));
+                proc::check_interrupts();
+                return None;
+            }
         }
-        if proc::interrupted() {
-            release(Follower::Alone(None));
-            proc::check_interrupts();
-            return None;
-        }
-        proc::wait(None, Some(PATIENCE_US));
     };
     if followers.is_empty() {
         LEADS.set(false);
@@ -121,18 +149,23 @@ fn follow() -> Option<Lsn> {
             }
         }
         let us = if asked { LOOK_US } else { commit_timeout::look_again_us(LOOK_US) };
-        if !proc::wait_committed(us) {
-            // An ordinary exit would write that the transaction is rolled back, beside the leader's
-            // record that it is committed.
-            pgrx::log!(
-                "multimaster: ends, as the postmaster is gone while another process commits this transaction"
-            );
-            proc::end_at_once();
-        }
+        wait(us);
     }
     proc::check_interrupts();
     FOLLOWS.set(false);
     None
+}
+
+/// Waits while another process may commit this one's transaction.
+fn wait(us: u64) {
+    if !proc::wait_committed(us) {
+        // An ordinary exit would write that the transaction is rolled back, beside the leader's
+        // record that it is committed.
+        pgrx::log!(
+            "multimaster: ends, as the postmaster is gone while another process commits this transaction"
+        );
+        proc::end_at_once();
+    }
 }
 
 /// Tells those for whom this process speaks what became of them.

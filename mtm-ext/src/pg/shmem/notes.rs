@@ -391,19 +391,39 @@ impl NodeState {
         losers
     }
 
-    /// This process' transaction wants to be announced.
+    /// This process' transaction wants to be announced. The oldest of those that gather leads: the others become its
+    /// subtransactions, and the server takes none of these for older than its parent.
     pub fn arrive(&mut self, xid: u32, tables: u64) -> Arrival {
         self.mine().changes = Some((xid, tables));
+        self.mine().follows = None;
         self.applications[proc::my_procno() as usize].winner = None;
         let arrival = self.groups.arrive(proc::my_procno(), proc::now());
         match arrival {
             Arrival::Alone => self.mine().under_way = true,
             Arrival::Leads => {}
-            Arrival::Follows(leader) => {
-                self.mine().follows = Some(Follower::Gathers { leader, xid })
-            }
+            Arrival::Follows(leader) => match self.backends[leader as usize].changes {
+                Some((its, _)) if xid.wrapping_sub(its).cast_signed() < 0 => {
+                    self.take_lead(leader, its);
+                    return Arrival::Leads;
+                }
+                _ => self.mine().follows = Some(Follower::Gathers { leader, xid }),
+            },
         }
         arrival
+    }
+
+    /// Those who gather with process `from` do so with this one; so does that, whose transaction is `xid`.
+    fn take_lead(&mut self, from: ProcNo, xid: u32) {
+        let me = proc::my_procno();
+        self.groups.hand_over(from, me);
+        for backend in self.backends.iter_mut() {
+            if let Some(Follower::Gathers { leader, .. }) = &mut backend.follows
+                && *leader == from
+            {
+                *leader = me;
+            }
+        }
+        self.backends[from as usize].follows = Some(Follower::Gathers { leader: me, xid });
     }
 
     /// Numbers of the transactions that go with this process'; `None` while they still gather.

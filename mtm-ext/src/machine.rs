@@ -256,7 +256,12 @@ fn route(
                     state.mine().obstacle = held.err();
                 }
             }
-            Effect::WriteCommit(gid) => tell_backend(state, gid, wakes, |b| b.commit = true),
+            Effect::WriteCommit(gid) => {
+                tell_backend(state, gid, wakes, |b| b.commit = true);
+                if is_told(state, gid) {
+                    state.hide_group(*gid);
+                }
+            }
             Effect::Answer(gid, outcome) => {
                 tell_backend(state, gid, wakes, |b| b.outcome = Some(*outcome));
             }

@@ -21,7 +21,7 @@ pub struct Kept {
     pub gid: Gid,
     /// Its number in the writer's server.
     pub xid: LocalXid,
-    /// Its committed subtransactions, 32-bit as in the log.
+    /// Its committed subtransactions, or the others of its group: all younger than it, 32-bit as in the log.
     pub children: Vec<u32>,
     /// Oids of the tables that it has written to.
     pub tables: Vec<u32>,

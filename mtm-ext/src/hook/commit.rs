@@ -95,7 +95,7 @@ pub fn pre_commit(xid: LocalXid) {
     if group_commit::leads()
         && let Some(gid) = DECIDED.take()
     {
-        group_commit::commit_all(gid);
+        group_commit::commit_all(gid, TOLD.take());
     } else if group_commit::committed().is_some() {
         commit_record::do_not_flush();
     }
@@ -134,7 +134,7 @@ pub fn committed() {
             return;
         }
         if TOLD.take() {
-            seen(gid);
+            seen(gid, wal::last_commit());
         } else {
             machine::feed(Input::CommitDurable(gid));
         }
@@ -146,9 +146,9 @@ pub fn committed() {
     }
 }
 
-/// Readers here see the transaction, and its record is not durable yet: whoever finds that it is says so.
-fn seen(gid: Gid) {
-    let end = wal::last_commit();
+/// Readers here see the transaction, or wait for each of its group. Its record, which has this `end`, is not durable
+/// yet: whoever finds that it is says so.
+pub(super) fn seen(gid: Gid, end: Lsn) {
     let mut noted = false;
     machine::feed_after(Input::Visible(gid), |state| {
         if let Ok(note) = state.notes.entry(gid, || shmem::Note::of(proc::NO_PROC)) {
@@ -305,9 +305,12 @@ pub(super) fn announce(
     IN_BARRIER.set(true);
     crate::ddl::lock_holders::commits(gid);
     TOLD.set(false);
-    let alone = work.is_none() && followers.is_empty();
-    let kept =
-        alone && guc::EARLY_DECISIONS.get() && prepared_by_crash::begin(&gid, xid, &children);
+    let kept = if followers.is_empty() {
+        work.is_none() && prepared_by_crash::begin(&gid, xid, &children, &[])
+    } else {
+        group_commit::followers_tables()
+            .is_some_and(|tables| prepared_by_crash::begin(&gid, xid, followers, &tables))
+    };
     let announced = if followers.is_empty() {
         write_announcement(&gid, xid, &children, work)
     } else {
@@ -542,6 +545,8 @@ fn await_settlement(gid: Gid, cause: Option<Cause>) -> Cause {
 /// Tells the client that its transaction is rolled back, and why.
 pub(super) fn raise(gid: Gid, cause: Option<Cause>) -> ! {
     if group_commit::leads() {
+        // Before any of them goes its own way.
+        prepared_by_crash::end();
         group_commit::release(Follower::Alone(Some(gid)));
     }
     raise_rolled_back(gid, cause)

@@ -8,14 +8,15 @@ use super::commit;
 use super::commit_errors::{self, Cause};
 use super::commit_timeout;
 use crate::counters::Phase;
-use crate::pg::shmem::{self, Follower};
+use crate::pg::shmem::{self, Follower, Locked};
 use crate::pg::{proc, timeouts, walwake, xact};
-use crate::transaction::{commit_record, foreign_data, group_record};
-use crate::{guc, machine};
+use crate::transaction::{commit_record, foreign_data, group_record, prepared_by_crash};
+use crate::{cluster, guc, machine};
 use core::cell::{Cell, RefCell};
 use mtm_core::{Gid, LocalXid, Lsn};
 use mtm_node::Input;
 use mtm_node::group::{Arrival, PATIENCE_US};
+use mtm_node::protocol::Protocol;
 use pgrx::{PgSqlErrorCode, ereport};
 
 thread_local! {
@@ -50,7 +51,8 @@ pub(super) fn is_possible() -> bool {
 /// As [`commit::decide`], perhaps with others.
 pub(super) fn decide(xid: LocalXid) -> Lsn {
     commit::make_ready();
-    let decided = match shmem::node(|state| state.arrive(xid.short(), commit::tables())) {
+    let locked = prepared_by_crash::tables().and_then(|tables| Locked::new(&tables));
+    let decided = match shmem::node(|state| state.arrive(xid.short(), commit::tables(), locked)) {
         Arrival::Alone => None,
         Arrival::Leads => lead(xid),
         Arrival::Follows(_) => follow(),
@@ -182,11 +184,27 @@ pub(super) fn leads() -> bool {
     LEADS.get()
 }
 
-/// The commit of what this process has announced is decided: commits all, and tells everybody.
-pub(super) fn commit_all(gid: Gid) {
-    group_record::commit(&FOLLOWERS.take());
+/// The tables that those have locked for whom this process speaks, if a crash may leave all of them prepared.
+pub(super) fn followers_tables() -> Option<Vec<u32>> {
+    // An earlier release, to which this node may go back until then, would give a recovering node the leader's rows only.
+    if !cluster::writes(Protocol::THIRD) {
+        return None;
+    }
+    let all: Option<Vec<Locked>> =
+        shmem::node(|state| state.led().map(|(_, backend)| backend.locked).collect());
+    Some(all?.into_iter().flat_map(Locked::tables).collect())
+}
+
+/// The commit of what this process has announced is decided: commits all, and tells everybody. If the other nodes are
+/// `told` already, nobody waits for the disk.
+pub(super) fn commit_all(gid: Gid, told: bool) {
+    let end = group_record::commit(&FOLLOWERS.take(), !told);
     COMMITTED.set(Some(gid));
-    machine::feed(Input::CommitDurable(gid));
+    if told {
+        commit::seen(gid, end);
+    } else {
+        machine::feed(Input::CommitDurable(gid));
+    }
     release(Follower::Committed(gid));
 }
 

@@ -88,18 +88,19 @@ pub fn is_small() -> bool {
     records - before.0 <= RECORDS && (bytes - before.2).saturating_sub(images) <= BYTES
 }
 
-/// Commits the running transaction and those of other processes, durably: all of them or none. Each
-/// process must go on and commit its own, which changes nothing any more but who sees it.
+/// Commits the running transaction and those of other processes, `durably` or with the next flush: all of them or none.
+/// Each process must go on and commit its own, which changes nothing any more but who sees it. Returns the record's end.
 ///
 /// To whoever reads the log they are one transaction: the others are its subtransactions.
-pub fn commit(followers: &[u32]) {
+pub fn commit(followers: &[u32], durably: bool) -> Lsn {
     let mut xids: Vec<pg_sys::TransactionId> =
         followers.iter().map(|xid| pg_sys::TransactionId::from(*xid)).collect();
     let n = i32::try_from(xids.len()).expect("they are few");
     // SAFETY: as the server's own commit does it, in the same order: the record, its flush and the
     // commit log within a critical section, and no checkpoint begins in between. The others are in
-    // progress until their processes end them, so nobody looks at their states before.
-    unsafe {
+    // progress until their processes end them, so nobody looks at their states before. Without the flush the commit
+    // log is told where the record ends: neither it nor a hint in a row gets to the disk before that.
+    let end = unsafe {
         pg_sys::CritSectionCount += 1;
         let me = pg_sys::MyProc;
         (*me).delayChkptFlags |= pg_sys::DELAY_CHKPT_START as i32;
@@ -118,13 +119,21 @@ pub fn commit(followers: &[u32]) {
             pg_sys::InvalidTransactionId,
             core::ptr::null(),
         );
-        wal::flush(Lsn(end));
+        if durably {
+            wal::flush(Lsn(end));
+        }
         xids.push(pg_sys::GetTopTransactionIdIfAny());
         for xid in xids {
-            pg_sys::TransactionIdCommitTree(xid, 0, null_mut());
+            if durably {
+                pg_sys::TransactionIdCommitTree(xid, 0, null_mut());
+            } else {
+                pg_sys::TransactionIdAsyncCommitTree(xid, 0, null_mut(), end);
+            }
         }
         (*me).delayChkptFlags &= !(pg_sys::DELAY_CHKPT_START as i32);
         pg_sys::CritSectionCount -= 1;
-    }
+        end
+    };
     commit_record::do_not_flush();
+    Lsn(end)
 }

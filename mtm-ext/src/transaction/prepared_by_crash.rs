@@ -6,6 +6,8 @@
 //! before the announcement has it ([`Kept`]). Where redo ends, whatever of these has neither committed nor rolled back
 //! gets its file in `pg_twophase`, and the server takes it for one that was prepared.
 //!
+//! A group (specs/adr/0008) is its leader's transaction, with the others as subtransactions.
+//!
 //! A standby does the same when it reads that its primary has ended, before anybody there could take such a
 //! transaction for rolled back.
 //!
@@ -14,6 +16,7 @@
 
 use super::wal_records::LogRecord;
 use super::{commit_record, group_record, prepare_reservation};
+use crate::guc;
 use crate::pg::shmem;
 use crate::pg::{compat, walscan, walwake, xact};
 use compat::server::{TWO_PHASE_END, TWO_PHASE_LOCK, TWO_PHASE_MULTIXACT, TWO_PHASE_STATE_LOCK};
@@ -28,7 +31,7 @@ use pgrx::pg_sys;
 use std::collections::BTreeMap;
 use std::io::Write;
 
-/// A transaction with more tables and subtransactions waits for its commit record.
+/// A transaction with more tables, or more subtransactions, waits for its commit record.
 const MOST: usize = 32;
 /// Between two looks at what has ended meanwhile, while redo goes on.
 const LOOK_AFTER: usize = 1024;
@@ -41,19 +44,25 @@ thread_local! {
 /// Writes what leaves the running transaction prepared after a crash, and keeps checkpoints from being
 /// completed until it ends, or [`end`]. `false`, and nothing happened, if it did something that only its own
 /// commit can do, or if there might be no place for it. Before it is announced.
-pub fn begin(gid: &Gid, xid: LocalXid, children: &[u32]) -> bool {
-    if !is_possible() {
-        return false;
-    }
-    let tables: Vec<u32> =
-        xact::row_locked_relations().into_iter().map(|oid| oid.to_u32()).collect();
-    if tables.len() + children.len() > MOST || !prepare_reservation::spare() {
+///
+/// `children` are its subtransactions, or the others of its group, which have locked `their_tables`.
+pub fn begin(gid: &Gid, xid: LocalXid, children: &[u32], their_tables: &[u32]) -> bool {
+    let Some(mut tables) = tables() else { return false };
+    tables.extend(their_tables);
+    tables.sort_unstable();
+    tables.dedup();
+    let behind = |child: &u32| child.wrapping_sub(xid.short()).cast_signed();
+    let mut children = children.to_vec();
+    children.sort_unstable_by_key(behind);
+    // Readers would take one that is older than its parent for rolled back.
+    let is_oldest = children.first().is_none_or(|child| behind(child) > 0);
+    if !is_oldest || tables.len().max(children.len()) > MOST || !prepare_reservation::spare() {
         return false;
     }
     KEPT.set(Some(*gid));
     // SAFETY: this process' flags, which the end of its transaction clears.
     unsafe { (*pg_sys::MyProc).delayChkptFlags |= pg_sys::DELAY_CHKPT_COMPLETE as i32 };
-    let kept = Kept { gid: *gid, xid, children: children.to_vec(), tables };
+    let kept = Kept { gid: *gid, xid, children, tables };
     commit_record::marked(|| LogRecord::Kept(kept).write());
     true
 }
@@ -72,6 +81,12 @@ pub fn transaction_ended() {
     if KEPT.take().is_some() {
         prepare_reservation::spare_no_more();
     }
+}
+
+/// The tables that the running transaction has locked, if a crash may leave it prepared.
+pub fn tables() -> Option<Vec<u32>> {
+    let locked = || xact::row_locked_relations().into_iter().map(|oid| oid.to_u32()).collect();
+    (guc::EARLY_DECISIONS.get() && is_possible()).then(locked)
 }
 
 /// Whether the running transaction has changed nothing but rows, and nobody needs its commit record.
@@ -242,7 +257,14 @@ unsafe extern "C-unwind" fn prepare_all() {
                 format!("could not write file \"{file}\": {error}")
             );
         }
-        pgrx::log!("multimaster: transaction {}, not known to be committed, is prepared", kept.gid);
+        let parts = match kept.children.len() {
+            0 => String::new(),
+            n => format!(" in {} parts", n + 1),
+        };
+        pgrx::log!(
+            "multimaster: transaction {}, not known to be committed, is prepared{parts}",
+            kept.gid
+        );
         // SAFETY: within redo, with the lock that guards what is prepared; the bytes are copied into aligned
         // memory, and the server copies what it needs.
         unsafe {

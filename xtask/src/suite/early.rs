@@ -8,6 +8,7 @@ use super::failover::{GO_ON_WITHIN, all_is_well, all_online};
 use super::load::{Plan, under_load};
 use crate::cluster::{Kind, create_database};
 use crate::server::Server;
+use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use mtm_core::{Gid, LocalXid};
@@ -17,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 checks!("early":
     nothing_acknowledged_is_lost,
+    no_group_is_lost,
     a_standby_hides_nothing,
     users_messages_prepare_nothing,
 );
@@ -77,6 +79,78 @@ fn nothing_acknowledged_is_lost(a: &Arena) -> Result<()> {
     own.expect(old, "0")?;
     ensure!(found(&own)? > 0, "no server was killed in the middle of a commit");
     own.cluster.destroy()
+}
+
+/// So many sessions commit at the same time, each so many rows.
+const SESSIONS: usize = 16;
+const ROWS: usize = 10;
+
+/// Node 1 crashes when groups are acknowledged and their records are not durable: once beside nodes that have them, and
+/// once as the only one from which a node that was away can get them.
+fn no_group_is_lost(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let set = [("multimaster.early_decisions", "on"), ("wal_writer_delay", "10s")];
+    let own = Arena::new(a.cluster.another("groups", &set)?);
+    own.run(
+        1,
+        "CREATE TABLE e_even(id serial PRIMARY KEY); CREATE TABLE e_odd(id serial PRIMARY KEY)",
+    )?;
+    let [one, two, three] = [own.cluster.node(1)?, own.cluster.node(2)?, own.cluster.node(3)?];
+    let groups = || said_since(one, 0, &format!("{PREPARED} in "));
+    let count = "SELECT (SELECT count(*) FROM e_even) + (SELECT count(*) FROM e_odd)";
+    let mut rows = 0;
+    for is_donor in [false, true] {
+        let before = groups()?;
+        for _ in 0..MOST_ROUNDS {
+            if is_donor {
+                three.kill()?;
+                until("node 3 is left out", GO_ON_WITHIN, || {
+                    let out =
+                        "SELECT status = 'online' AND NOT 3 = ANY (gen_members) FROM mtm.status()";
+                    Ok((own.ask(1, out)? == "t" && own.ask(2, out)? == "t").then_some(()))
+                })?;
+            }
+            commit_youngest_first(&own, || crash(one))?;
+            rows += SESSIONS * ROWS;
+            if is_donor {
+                crash(two)?;
+                three.start()?;
+            }
+            one.start()?;
+            let seen = until("node 3 answers", GO_ON_WITHIN * 2, || own.ask(3, count).map(Some))?;
+            ensure!(seen == rows.to_string(), "node 3 has {seen} of {rows} rows");
+            two.start()?;
+            all_online(&own)?;
+            own.expect(count, &rows.to_string())?;
+            if groups()? > before {
+                break;
+            }
+        }
+        ensure!(groups()? > before, "no crash has left a group prepared");
+    }
+    all_is_well(&own, "e_even")?;
+    own.cluster.destroy()
+}
+
+/// Transactions of node 1 commit at the same time, so that older ones find younger ones gathering. `then` is what
+/// happens as soon as all are acknowledged.
+fn commit_youngest_first(own: &Arena, then: impl FnOnce() -> Result<()>) -> Result<()> {
+    let mut sessions = Vec::new();
+    for table in ["e_even", "e_odd"].into_iter().cycle().take(SESSIONS) {
+        let session = own.on(1)?;
+        session
+            .run(&format!("BEGIN; INSERT INTO {table} SELECT FROM generate_series(1, {ROWS})"))?;
+        sessions.push(session);
+    }
+    let _open = std::thread::scope(|scope| {
+        let commit = |session: Session| scope.spawn(move || session.run("COMMIT").map(|_| session));
+        let threads: Vec<_> = sessions.into_iter().rev().map(commit).collect();
+        let ended = threads.into_iter().map(|thread| thread.join().expect("no panic in a client"));
+        ended.collect::<Result<Vec<_>, _>>()
+    })?;
+    then()
 }
 
 /// Readers of a standby mark what they take for rolled back, and would never see it again.

@@ -130,12 +130,32 @@ pub struct Backend {
     pub under_way: bool,
     /// It goes with another process' transaction.
     pub follows: Option<Follower>,
-    /// Its commit record is written by now, perhaps by another process, and nobody here sees it yet.
+    /// It is one of a group whose commit is told, or whose record is written by now, and nobody here sees it yet.
     pub hidden: bool,
     /// The transaction's number in this server, and the tables that it changes, once it wants to be announced.
     pub changes: Option<(u32, u64)>,
+    /// The tables that it has locked, if it may go with others that a crash leaves prepared.
+    pub locked: Option<Locked>,
     /// It reads, and waits for what is promised.
     pub reads: bool,
+}
+
+/// A few tables; the other places are 0.
+#[derive(Clone, Copy, Debug)]
+pub struct Locked([u32; 12]);
+
+impl Locked {
+    /// `None` if they are too many.
+    pub fn new(tables: &[u32]) -> Option<Self> {
+        let mut few = Self([0; 12]);
+        few.0.get_mut(..tables.len())?.copy_from_slice(tables);
+        Some(few)
+    }
+
+    /// Their oids.
+    pub fn tables(self) -> impl Iterator<Item = u32> {
+        self.0.into_iter().filter(|table| *table != 0)
+    }
 }
 
 /// A transaction that goes with another process', which speaks for both (specs/adr/0008).
@@ -209,6 +229,7 @@ impl Backend {
         follows: None,
         hidden: false,
         changes: None,
+        locked: None,
         reads: false,
     };
 }
@@ -393,7 +414,8 @@ impl NodeState {
 
     /// This process' transaction wants to be announced. The oldest of those that gather leads: the others become its
     /// subtransactions, and the server takes none of these for older than its parent.
-    pub fn arrive(&mut self, xid: u32, tables: u64) -> Arrival {
+    pub fn arrive(&mut self, xid: u32, tables: u64, locked: Option<Locked>) -> Arrival {
+        self.mine().locked = locked;
         self.mine().changes = Some((xid, tables));
         self.mine().follows = None;
         self.applications[proc::my_procno() as usize].winner = None;
@@ -479,6 +501,19 @@ impl NodeState {
         let is_one = move |b: &Backend| b.follows.is_some_and(|follows| follows.gid() == Some(gid));
         let all = self.backends.iter().enumerate();
         all.filter(move |(_, b)| is_one(b)).map(|(at, _)| at as ProcNo)
+    }
+
+    /// The commit of this transaction is told. If it is a group, readers wait for each of its members from here on.
+    pub fn hide_group(&mut self, gid: Gid) {
+        let mut is_group = false;
+        for backend in self.backends.iter_mut() {
+            if backend.follows.and_then(Follower::gid) == Some(gid) {
+                (backend.hidden, is_group) = (true, true);
+            }
+        }
+        if is_group && let Some((_, leader)) = self.backend_of(&gid) {
+            leader.hidden = true;
+        }
     }
 
     /// Whether this process reads, and waits.

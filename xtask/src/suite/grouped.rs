@@ -83,6 +83,8 @@ fn announced_beside(a: &Arena, plugin: &str, rounds: i64) -> Result<i64> {
             Ok(())
         })
     });
+    // Decoding reads what is durable, which the last commit record need not be.
+    a.run(1, "SELECT pg_logical_emit_message(true, 'a check', '')")?;
     let counts = "SELECT pg_copy_logical_replication_slot('suite_groups', 'suite_read', false, 'test_decoding');
          CREATE TEMP TABLE seen AS SELECT data FROM pg_logical_slot_peek_changes('suite_read', NULL, NULL);
          SELECT count(*) FILTER (WHERE data LIKE 'message: transactional: 0 prefix: mtm,%'),

@@ -175,8 +175,14 @@ impl<'a> Slot<'a> {
         )
     }
 
+    /// Decoding reads what is durable, which the record of an acknowledged commit need not be.
+    fn flush(&self) -> Result<()> {
+        self.arena.run(self.node, "SELECT pg_logical_emit_message(true, 'a check', '')").map(drop)
+    }
+
     /// Passes over everything there is now.
     pub(super) fn skip(&self) -> Result<()> {
+        self.flush()?;
         self.advance("pg_current_wal_flush_lsn()")
     }
 
@@ -216,6 +222,7 @@ impl<'a> Slot<'a> {
 
     /// What the plugin says in this mode, from the confirmed place on.
     pub(super) fn peek_all(&self, options: &str) -> Result<Vec<Event>> {
+        self.flush()?;
         let session = self.arena.on(self.node)?;
         // What does not fit goes to disk, or out in parts.
         session.run("SET logical_decoding_work_mem = '64kB'")?;

@@ -36,7 +36,7 @@ pub static COMMIT_RETRIES: GucSetting<i32> = GucSetting::<i32>::new(3);
 /// How often a single statement is executed again whose commit was refused for a conflict (specs/adr/0314).
 pub static STATEMENT_RETRIES: GucSetting<i32> = GucSetting::<i32>::new(5);
 /// Tell the others of a commit before its record is flushed here (specs/adr/0009).
-pub static EARLY_DECISIONS: GucSetting<bool> = GucSetting::<bool>::new(false);
+pub static EARLY_DECISIONS: GucSetting<bool> = GucSetting::<bool>::new(true);
 /// Wait for rows that transactions of other nodes have changed or locked.
 pub static ROW_LOCKS: GucSetting<bool> = GucSetting::<bool>::new(true);
 /// Advisory locks hold on all nodes.

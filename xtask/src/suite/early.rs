@@ -36,9 +36,9 @@ fn crash(server: &Server) -> Result<()> {
     server.kill()
 }
 
-/// A cluster that tells early.
+/// A cluster that knows when its transactions were committed.
 fn own_cluster(a: &Arena, name: &str) -> Result<Arena> {
-    let set = [("multimaster.early_decisions", "on"), ("track_commit_timestamp", "on")];
+    let set = [("track_commit_timestamp", "on")];
     let own = Arena::new(a.cluster.another(name, &set)?);
     own.run(1, "CREATE TABLE e_rows(id int PRIMARY KEY)")?;
     Ok(own)
@@ -91,7 +91,7 @@ fn no_group_is_lost(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    let set = [("multimaster.early_decisions", "on"), ("wal_writer_delay", "10s")];
+    let set = [("wal_writer_delay", "10s")];
     let own = Arena::new(a.cluster.another("groups", &set)?);
     own.run(
         1,

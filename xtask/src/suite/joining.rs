@@ -405,7 +405,6 @@ fn copied_before_commits_are_durable(a: &Arena) -> Result<()> {
     let set = [
         ("max_prepared_transactions", "600"),
         ("max_worker_processes", "700"),
-        ("multimaster.early_decisions", "on"),
         ("wal_writer_delay", "10s"),
     ];
     let mut own = Arena::new(a.cluster.another("undurable", &set)?);

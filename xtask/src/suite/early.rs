@@ -3,7 +3,7 @@
 
 use super::arena::Arena;
 use super::checks;
-use super::failing::said_since;
+use super::failing::{admin, said_since};
 use super::failover::{GO_ON_WITHIN, all_is_well, all_online};
 use super::load::{Plan, under_load};
 use crate::cluster::{Kind, create_database};
@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 checks!("early":
     nothing_acknowledged_is_lost,
     no_group_is_lost,
+    late_where_a_crash_would_do_harm,
     a_standby_hides_nothing,
     users_messages_prepare_nothing,
 );
@@ -151,6 +152,48 @@ fn commit_youngest_first(own: &Arena, then: impl FnOnce() -> Result<()>) -> Resu
         ended.collect::<Result<Vec<_>, _>>()
     })?;
     then()
+}
+
+/// Nothing is left prepared for which there may be no place, or that a subscriber could not take.
+fn late_where_a_crash_would_do_harm(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE TABLE e_late(id serial PRIMARY KEY)")?;
+    ensure!(is_kept(a, "multimaster", 0)?, "it is not told early");
+    ensure!(!is_kept(a, "test_decoding", 0)?, "it is told early beside a subscriber");
+    let most: usize = a.ask(1, "SHOW max_prepared_transactions")?.parse()?;
+    ensure!(!is_kept(a, "multimaster", most / 2)?, "it is told early though places are scarce");
+    ensure!(is_kept(a, "multimaster", most / 2 - 10)?, "places were not given back");
+    Ok(())
+}
+
+/// Whether a crash would leave the last of some commits prepared, beside a slot with this output plugin and so many
+/// prepared transactions.
+fn is_kept(a: &Arena, plugin: &str, prepared: usize) -> Result<bool> {
+    let session = admin(a, 1)?;
+    (0..20).try_for_each(|_| a.run(1, "INSERT INTO e_late DEFAULT VALUES").map(drop))?;
+    // It ends with the session.
+    session.run(&format!(
+        "SELECT pg_create_logical_replication_slot('suite_late', '{plugin}', true)"
+    ))?;
+    for i in 0..prepared {
+        session.run(&format!(
+            "BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION 'user-e-{i}'"
+        ))?;
+    }
+    let committed = a.run(1, "INSERT INTO e_late DEFAULT VALUES");
+    for i in 0..prepared {
+        session.run(&format!("ROLLBACK PREPARED 'user-e-{i}'"))?;
+    }
+    committed?;
+    session.run("SELECT pg_copy_logical_replication_slot('suite_late', 'suite_late_read', true, 'test_decoding')")?;
+    let kept = session.one(&format!(
+        "SELECT count(*) FROM pg_logical_slot_peek_changes('suite_late_read', NULL, NULL)
+         WHERE data LIKE '%prefix: {KEPT_PREFIX},%'"
+    ))?;
+    session.run("SELECT pg_drop_replication_slot('suite_late'), pg_drop_replication_slot('suite_late_read')")?;
+    Ok(kept != "0")
 }
 
 /// Readers of a standby mark what they take for rolled back, and would never see it again.

@@ -348,7 +348,10 @@ fn put_back(own: &Arena, site: &Site<'_>, steps: &[String]) -> Result<()> {
     ensure!(said.contains("user-b") && said.contains("(1 row)"), "{said}");
     let admin = one.connect_as(DATABASE, "mtm_admin")?;
     let refused = admin.refused("SELECT mtm.unconfigure_node()")?;
-    ensure!(refused.state == "55006" && refused.detail == "user-b", "{refused}");
+    // Commits that were under way are prepared, too.
+    let users: Vec<_> =
+        refused.detail.split(", ").filter(|gid| !gid.starts_with("MTM-1-")).collect();
+    ensure!(refused.state == "55006" && users == ["user-b"], "{refused}");
     admin.run("COMMIT PREPARED 'user-b'")?;
     site.run(one, alone)?;
     let client = one.conninfo().replace("user=mtm", "user=b_client");

@@ -20,6 +20,7 @@ checks!("early":
     nothing_acknowledged_is_lost,
     no_group_is_lost,
     late_where_a_crash_would_do_harm,
+    the_last_node_commits_its_own,
     a_standby_hides_nothing,
     users_messages_prepare_nothing,
 );
@@ -194,6 +195,39 @@ fn is_kept(a: &Arena, plugin: &str, prepared: usize) -> Result<bool> {
     ))?;
     session.run("SELECT pg_drop_replication_slot('suite_late'), pg_drop_replication_slot('suite_late_read')")?;
     Ok(kept != "0")
+}
+
+/// All nodes crash, and only one comes back: docs/operations.md, "When most nodes are lost".
+fn the_last_node_commits_its_own(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let own = Arena::new(a.cluster.another("last", &[("wal_writer_delay", "10s")])?);
+    own.run(1, "CREATE TABLE e_last(id serial PRIMARY KEY)")?;
+    let (one, prepared) =
+        (own.cluster.node(1)?, "SELECT string_agg(gid, ' ') FROM pg_prepared_xacts");
+    let (mut rows, mut names) = (0, String::new());
+    while names.is_empty() {
+        ensure!(rows < MOST_ROUNDS, "no crash has left a commit prepared");
+        own.cluster.each(Server::start)?;
+        all_online(&own)?;
+        let client = own.on(1)?;
+        client.run("INSERT INTO e_last DEFAULT VALUES")?;
+        rows += 1;
+        own.cluster.each(crash)?;
+        one.start()?;
+        names = admin(&own, 1)?.one(prepared)?;
+    }
+    let session = admin(&own, 1)?;
+    let refused = session.refused("SELECT mtm.unconfigure_node()")?;
+    ensure!(refused.state == "55006" && refused.detail.contains("MTM-1-"), "{refused}");
+    for name in names.split(' ') {
+        session.run(&format!("COMMIT PREPARED '{name}'"))?;
+    }
+    session.run("SELECT mtm.unconfigure_node()")?;
+    let found = session.one("SELECT count(*) FROM e_last")?;
+    ensure!(found == rows.to_string(), "it has {found} of {rows} rows");
+    own.cluster.destroy()
 }
 
 /// Readers of a standby mark what they take for rolled back, and would never see it again.

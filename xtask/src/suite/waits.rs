@@ -215,7 +215,7 @@ fn index_build_and_schema_change(a: &Arena) -> Result<()> {
         waits(
             2,
             "the schema change waits, too",
-            "SELECT greatest(count(*) - 1, 0) FROM pg_locks WHERE locktype = 'virtualxid' AND NOT granted",
+            "SELECT greatest(count(*) - 1, 0) FROM pg_locks WHERE NOT granted",
         )?;
         writer.run("COMMIT")?;
         for ended in [built.join(), changed.join()] {

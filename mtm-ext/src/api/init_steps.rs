@@ -4,16 +4,19 @@ use super::{require_preload, require_superuser};
 use crate::health::{self, Cause};
 use crate::pg::{proc, shmem, sqlrun};
 use crate::report;
-use crate::transaction::log_messages;
+use crate::transaction::{log_messages, prepared};
 use crate::{cluster, config, ddl, machine, sequences};
 use core::sync::atomic::Ordering;
 use mtm_core::sequence::Share;
-use mtm_core::{NodeId, NodeSet};
+use mtm_core::{Gid, NodeId, NodeSet};
 use mtm_generations::{NodeStatus, Record};
+use mtm_paxos::commit::ParticipantState;
 use pgrx::prelude::*;
 use std::io;
 
 const TO: &str = "make a node part of a multimaster cluster";
+/// How long to wait until a node has read its log, in microseconds.
+const START_US: u64 = 10_000_000;
 
 /// Gives the node its share of every sequence and every table an identity of rows, and writes the
 /// configuration without using it yet. Returns the tables that have no primary key.
@@ -131,15 +134,50 @@ const HOLDERS: &str = "SELECT pg_catalog.string_agg(DISTINCT p.gid, ', ') \
      FROM pg_catalog.pg_prepared_xacts p \
      JOIN pg_catalog.pg_locks l ON l.virtualtransaction = '-1/' || p.transaction::text \
      JOIN mtm.sequence_definitions d ON d.sequence = l.relation \
-     WHERE p.database = pg_catalog.current_database() \
+     WHERE p.database = pg_catalog.current_database() AND p.gid <> ALL ($3) \
      AND ($1 OR NOT pg_catalog.starts_with(p.gid, 'MTM-') OR pg_catalog.starts_with(p.gid, $2))";
 
-/// The definitions of sequences are about to change, which would wait for ever.
-fn refuse_holders() {
+/// What this node has voted for and not heard the outcome of. Clients may have been told that it is committed, and none
+/// that it is rolled back: that needs this node's word, or a generation without it. So a node that goes on by itself
+/// commits it. Not a copy, which is of an earlier moment, nor one that was dropped: its cluster goes on.
+fn perhaps_acknowledged() -> Vec<String> {
+    if check_io(config::copied()).is_some() || health::standing(Cause::Dropped).is_some() {
+        return Vec::new();
+    }
+    // One that has just started is still reading its log; one that cannot will never know.
+    let (header, until) = (shmem::header(), proc::now().plus_us(START_US));
+    while header.me().is_some()
+        && header.started.load(Ordering::Acquire) == 0
+        && proc::now() < until
+    {
+        proc::wait(None, Some(20_000));
+        proc::check_interrupts();
+    }
+    shmem::node(|state| {
+        let held: Vec<_> = state.node().map(|node| node.held().collect()).unwrap_or_default();
+        let is_in_doubt = |gid: &Gid| {
+            state.participant(gid) == Some(ParticipantState::Prepared)
+                && state.users().get(gid).is_none()
+        };
+        held.into_iter()
+            .map(|(gid, _)| gid)
+            .filter(is_in_doubt)
+            .map(|gid| gid.to_string())
+            .collect()
+    })
+}
+
+/// The definitions of sequences are about to change, which would wait for ever. Not for those that `end` before.
+fn refuse_holders(end: &[String]) {
     let is_copy = check_io(config::copied()).is_some();
     // What a crash has left of this node's own commits only other nodes would end.
     let own = shmem::header().me().map(|me| format!("MTM-{me}-"));
-    let ask = || Spi::get_one_with_args::<String>(HOLDERS, &[is_copy.into(), own.into()]);
+    let ask = || {
+        Spi::get_one_with_args::<String>(
+            HOLDERS,
+            &[is_copy.into(), own.into(), end.to_vec().into()],
+        )
+    };
     let holders = sqlrun::with_own_names(ask);
     if let Some(gids) = holders.unwrap_or_else(|error| pgrx::error!("{error}")) {
         report::error(
@@ -174,8 +212,12 @@ fn unconfigure_node() {
             "Use mtm.drop_node() on another node to take it out.",
         );
     }
-    refuse_holders();
+    let in_doubt = perhaps_acknowledged();
+    refuse_holders(&in_doubt);
     check_io(config::remove());
+    for gid in in_doubt.iter().filter(|gid| prepared::commit_now(gid)) {
+        report::notice(format!("committed transaction {gid}, whose client may have been told so"));
+    }
     crate::durable::remove();
     health::reset();
     sequences::restore_all();

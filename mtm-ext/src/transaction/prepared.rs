@@ -220,6 +220,22 @@ pub fn finish_and_tell(gid: impl Into<Vec<u8>>, commit: bool, notifications: &No
     commit_record::unmark_commit_record();
 }
 
+/// COMMIT PREPARED within the running transaction, whatever becomes of that; `false` if none of this name is prepared.
+pub fn commit_now(gid: &str) -> bool {
+    const QUERY: &str = "SELECT pg_catalog.count(*) > 0 FROM pg_catalog.pg_prepared_xacts \
+         WHERE gid = $1 AND database = pg_catalog.current_database()";
+    let found = crate::pg::sqlrun::with_own_names(|| {
+        pgrx::Spi::get_one_with_args::<bool>(QUERY, &[gid.into()])
+    });
+    let is_there = found.unwrap_or_else(|error| pgrx::error!("{error}")) == Some(true);
+    if is_there {
+        let gid = CString::new(gid).expect("a gid has no zero byte");
+        // SAFETY: inside a transaction of a superuser; it touches nothing of that one.
+        unsafe { sys::FinishPreparedTransaction(gid.as_ptr(), true) };
+    }
+    is_there
+}
+
 /// Whether a transaction of this name is prepared in this database.
 pub fn is_there(gid: &str) -> bool {
     const QUERY: &str = "SELECT 1 FROM pg_catalog.pg_prepared_xacts \

@@ -21,6 +21,7 @@ checks!("early":
     no_group_is_lost,
     late_where_a_crash_would_do_harm,
     the_last_node_commits_its_own,
+    the_last_node_has_what_others_acknowledged,
     a_standby_hides_nothing,
     users_messages_prepare_nothing,
 );
@@ -219,14 +220,44 @@ fn the_last_node_commits_its_own(a: &Arena) -> Result<()> {
         names = admin(&own, 1)?.one(prepared)?;
     }
     let session = admin(&own, 1)?;
-    let refused = session.refused("SELECT mtm.unconfigure_node()")?;
-    ensure!(refused.state == "55006" && refused.detail.contains("MTM-1-"), "{refused}");
-    for name in names.split(' ') {
-        session.run(&format!("COMMIT PREPARED '{name}'"))?;
-    }
     session.run("SELECT mtm.unconfigure_node()")?;
+    session.run("CALL mtm.give_up_prepared()")?;
     let found = session.one("SELECT count(*) FROM e_last")?;
     ensure!(found == rows.to_string(), "it has {found} of {rows} rows");
+    own.cluster.destroy()
+}
+
+/// The origin tells its client before the last node has heard the outcome.
+fn the_last_node_has_what_others_acknowledged(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let own =
+        Arena::new(a.cluster.another("heard", &[("multimaster.heartbeat_recv_timeout", "10s")])?);
+    own.run(1, "CREATE TABLE e_heard(id serial PRIMARY KEY)")?;
+    let (last, origin, slow) = (own.cluster.node(1)?, own.cluster.node(2)?, own.cluster.node(3)?);
+    let (holder, client) = (admin(&own, 3)?, own.on(2)?);
+    holder.run("BEGIN; LOCK e_heard IN SHARE MODE")?;
+    let (inserted, stopped) = Arena::both(
+        || client.run("INSERT INTO e_heard DEFAULT VALUES"),
+        || {
+            let voted = until("node 1 has voted", GO_ON_WITHIN, || {
+                Ok((own.ask(1, "SELECT count(*) FROM pg_prepared_xacts")? == "1").then_some(()))
+            });
+            last.freeze();
+            holder.run("ROLLBACK")?;
+            voted
+        },
+    );
+    [last, origin, slow].into_iter().try_for_each(crash)?;
+    stopped?;
+    inserted?;
+    last.start()?;
+    let session = admin(&own, 1)?;
+    session.run("SELECT mtm.unconfigure_node()")?;
+    session.run("CALL mtm.give_up_prepared()")?;
+    let found = session.one("SELECT count(*) FROM e_heard")?;
+    ensure!(found == "1", "an acknowledged row is lost");
     own.cluster.destroy()
 }
 

@@ -73,6 +73,7 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
     let places: Vec<Place> = tables
         .all
         .into_iter()
+        .filter(|table| tables.are_beside_writers || table.mode >= pg_sys::ShareLock.cast_signed())
         .filter(|table| !lockwait::excludes_writers(table.oid))
         .map(|table| place(table.oid, table.mode))
         .collect();

@@ -90,7 +90,12 @@ fn is_private(name: &[u8]) -> bool {
     });
     names.any(|name| {
         let schema = name.strip_prefix(b"\"").unwrap_or(name);
-        (schema.starts_with(b"pg_temp") || schema.starts_with(b"pg_toast")) && name.contains(&b'.')
+        let mut is_quoted = false;
+        let is_qualified = name.iter().any(|byte| {
+            is_quoted ^= *byte == b'"';
+            !is_quoted && *byte == b'.'
+        });
+        (schema.starts_with(b"pg_temp") || schema.starts_with(b"pg_toast")) && is_qualified
     })
 }
 

@@ -96,6 +96,11 @@ pub(super) fn take() -> Vec<Right> {
     NEXT.take()
 }
 
+/// The transaction is rolled back: the next statement is somebody else's.
+pub(crate) fn forget_rights() {
+    take();
+}
+
 /// Runs `work`, which executes a statement of this role that was given with these rights.
 pub(super) fn within(had: &[Right], role: &[u8], work: impl FnOnce()) {
     // What is not committed yet has the rights that there are now.

@@ -84,6 +84,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             unmark_replicable();
             statement_retry::ended(false);
             ddl::rolled_back();
+            ddl::forget_rights();
             sequences::transaction_ended(false);
             notify::rolled_back();
             ddl::concurrently::transaction_ended(false);

@@ -1,5 +1,5 @@
-//! The targets of GRANT, COMMENT and SECURITY LABEL, and whose rights DROP OWNED takes away: the server reports
-//! nothing of that.
+//! The targets of GRANT, COMMENT, SECURITY LABEL and DEPENDS ON, and whose rights DROP OWNED takes away: the server
+//! reports nothing of that.
 
 use super::local_objects::is_here_only;
 use super::{owned_objects, sets, temporary_dependencies};
@@ -36,6 +36,12 @@ pub(super) unsafe fn objects(stmt: *const pg_sys::Node) -> Vec<(Oid, Oid)> {
             NodeTag::T_CommentStmt => {
                 let comment = stmt.cast::<pg_sys::CommentStmt>();
                 object((*comment).objtype, (*comment).object)
+            }
+            NodeTag::T_AlterObjectDependsStmt => {
+                match &*stmt.cast::<pg_sys::AlterObjectDependsStmt>() {
+                    alter if alter.relation.is_null() => object(alter.objectType, alter.object),
+                    alter => vec![(pg_sys::RelationRelationId, parse::look_up(alter.relation))],
+                }
             }
             NodeTag::T_SecLabelStmt => {
                 let label = stmt.cast::<pg_sys::SecLabelStmt>();

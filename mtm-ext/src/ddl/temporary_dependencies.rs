@@ -120,7 +120,8 @@ pub(super) fn refuse_common(effects: &Effects) {
     const PARENTS: u32 = 2611;
     let relations = pg_sys::RelationRelationId.to_u32();
     // What others can need. Triggers and the like may be on this node alone.
-    let needed = [pg_sys::TypeRelationId.to_u32(), pg_sys::ProcedureRelationId.to_u32()];
+    let needed = [pg_sys::TypeRelationId, pg_sys::ProcedureRelationId, pg_sys::ExtensionRelationId]
+        .map(pg_sys::Oid::to_u32);
     let object = |effect: &Effect| match effect.class.to_u32() {
         _ if effect.access == pg_sys::ObjectAccessType::OAT_DROP => None,
         // The server reports these by their table.
@@ -138,8 +139,11 @@ pub(super) fn refuse_common(effects: &Effects) {
     unsafe { pg_sys::CommandCounterIncrement() };
     let objects: Vec<Object> =
         objects.into_iter().map(|(class, object)| (class.into(), object.into())).collect();
-    // A statement reaches temporary children of its table, too.
-    let is_refused = |one: &Object| leads_to_temporary(&[*one]) && !is_in_temporary_schema(*one);
+    // A statement reaches temporary children of its table, too. An extension there would stay on this node only.
+    let is_refused = |one: &Object| {
+        leads_to_temporary(&[*one])
+            && (one.0 == pg_sys::ExtensionRelationId || !is_in_temporary_schema(*one))
+    };
     // All at once first: they need the same things, and nearly never anything temporary.
     if leads_to_temporary(&objects) && objects.iter().any(is_refused) {
         report::error(

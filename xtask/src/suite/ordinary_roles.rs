@@ -15,6 +15,7 @@ use std::time::Duration;
 checks!("ordinary_roles":
     settings_are_given_away,
     a_name_keeps_nothing_here,
+    no_extension_of_one_node,
     no_name_reads_early,
     no_name_leads_past_a_drain,
     repairs_in_any_session,
@@ -39,6 +40,26 @@ fn denied(session: &Session, sql: &str) -> Result<()> {
 fn alone(a: &Arena, name: &str) -> Result<Arena> {
     let room = [("max_prepared_transactions", "600"), ("max_worker_processes", "700")];
     Ok(Arena::new(a.cluster.beside(name, Kind::Multimaster, 1, &room)?))
+}
+
+/// Whatever was made to depend on it would be taken for an object of that node alone.
+fn no_extension_of_one_node(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let refused = a.on(1)?.refused("SET search_path = pg_temp; CREATE EXTENSION isn")?;
+    // Recent minor releases of the server refuse it themselves.
+    ensure!(["0A000", "42939"].contains(&refused.state.as_str()), "{refused}");
+    a.expect("SELECT count(*) FROM pg_extension WHERE extname = 'isn'", "0")?;
+    a.run(
+        1,
+        "CREATE SCHEMA ord_isn; CREATE EXTENSION isn SCHEMA ord_isn;
+         CREATE FUNCTION ord_needs() RETURNS int RETURN 1; ALTER FUNCTION ord_needs DEPENDS ON EXTENSION isn;
+         CREATE TABLE ord_needs(id int PRIMARY KEY, v int); CREATE INDEX ord_needs_v ON ord_needs(v);
+         ALTER INDEX ord_needs_v DEPENDS ON EXTENSION isn",
+    )?;
+    a.run(2, "DROP EXTENSION isn; DROP SCHEMA ord_isn")?;
+    a.expect("SELECT to_regproc('ord_needs'), to_regclass('ord_needs_v')", "~,~")
 }
 
 fn settings_are_given_away(a: &Arena) -> Result<()> {

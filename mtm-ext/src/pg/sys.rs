@@ -60,8 +60,8 @@ unsafe extern "C-unwind" {
         parents: *mut *mut pg_sys::List,
     ) -> *mut pg_sys::List;
 
-    /// `catalog/partition.h`.
-    pub fn get_partition_parent(partition: pg_sys::Oid, even_if_detached: bool) -> pg_sys::Oid;
+    /// `catalog/partition.h`: the nearest first.
+    pub fn get_partition_ancestors(partition: pg_sys::Oid) -> *mut pg_sys::List;
     /// `catalog/partition.h`: 0 if there is none.
     pub fn get_default_partition_oid(parent: pg_sys::Oid) -> pg_sys::Oid;
 

@@ -355,8 +355,11 @@ impl Tables {
         unsafe {
             let indexed = pg_sys::IndexGetRelation(dropped, true);
             let table = if indexed == pg_sys::InvalidOid { dropped } else { indexed };
-            if table == dropped && pg_sys::get_rel_relispartition(table) {
-                let parent = sys::get_partition_parent(table, true);
+            // Nothing is locked yet: it may be none any more.
+            if table == dropped
+                && pg_sys::get_rel_relispartition(table)
+                && let Some(&parent) = oids(sys::get_partition_ancestors(table)).first()
+            {
                 self.add(parent, ALL);
                 self.default_partition(parent);
             }

@@ -8,8 +8,10 @@ use crate::cluster::{Cluster, Kind};
 use crate::host::bindir;
 use crate::server::DATABASE;
 use crate::session::Session;
+use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
+use std::time::Duration;
 
 checks!("mtmctl_rights":
     settings_of_a_database_do_not_count,
@@ -18,6 +20,7 @@ checks!("mtmctl_rights":
     a_move_names_code_that_would_run,
     rows_are_compared_as_their_owner,
     a_move_uses_only_what_it_has_made,
+    nothing_takes_the_place_of_what_moves,
 );
 
 /// Tells the server's log when it has a superuser's rights, or can get them.
@@ -235,6 +238,54 @@ fn a_move_uses_only_what_it_has_made(a: &Arena) -> Result<()> {
     }
     old.owner()?.run("CREATE PUBLICATION mtm_move")?;
     old.moves(&new, &[], false, &["publication mtm_move belongs to ctl_owner"])?;
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// Not on the new side before the move, not by a name that changes during the dump, and not while rows follow.
+fn nothing_takes_the_place_of_what_moves(a: &Arena) -> Result<()> {
+    let (old, new) = (Owned::new(a, "ctl-place-old")?, Owned::new(a, "ctl-place-new")?);
+    let (here, there, admin) = (old.owner()?, new.owner()?, old.server.session(1)?);
+    admin.run(
+        "CREATE TABLE ctl_secret(id int PRIMARY KEY); INSERT INTO ctl_secret VALUES (1);
+         ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO ctl_owner;
+         ALTER DEFAULT PRIVILEGES GRANT ALL ON SCHEMAS TO ctl_owner",
+    )?;
+    here.run("CREATE SCHEMA ctl_a; CREATE TABLE ctl_held(id int PRIMARY KEY)")?;
+    there.run("CREATE DOMAIN ctl_early AS int")?;
+    old.moves(&new, &[], false, &["the new side has type public.ctl_early of role ctl_owner"])?;
+    there.run("DROP DOMAIN ctl_early")?;
+
+    // pg_dump stands still behind its snapshot, while a name is changed forth and back.
+    let holder = old.server.session(1)?;
+    holder.run("BEGIN; LOCK pg_catalog.pg_policy")?;
+    let (moved, renamed) = Arena::both(
+        || old.moves(&new, &[], false, &["was changed on the old side while its schema was read"]),
+        || -> Result<()> {
+            let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND backend_xmin IS NOT NULL
+                 AND query ~ 'pg_policy'";
+            let waited = until("pg_dump waits", Duration::from_secs(60), || {
+                Ok((admin.one(waits)? == "t").then_some(()))
+            });
+            let renamed =
+                here.run("ALTER SCHEMA ctl_a RENAME TO ctl_b; ALTER SCHEMA ctl_b RENAME TO ctl_a");
+            holder.run("ROLLBACK")?;
+            renamed?;
+            waited
+        },
+    );
+    renamed?;
+    moved?;
+
+    old.moves(&new, &[], true, &["follows"])?;
+    let may = "SELECT has_schema_privilege('ctl_owner', 'mtm_move', 'USAGE')
+         OR has_table_privilege('ctl_owner', 'mtm_move.moment', 'TRIGGER')";
+    for side in [&old, &new] {
+        ensure!(side.server.session(1)?.one(may)? == "f", "default privileges reach mtm_move");
+    }
+    there.run("DROP TABLE ctl_secret; CREATE TABLE ctl_secret(id int PRIMARY KEY)")?;
+    old.moves(&new, &[], false, &["public.ctl_secret belongs to ctl_owner"])?;
+    ensure!(there.one("SELECT count(*) FROM ctl_secret")? == "0", "he reads another role's rows");
     old.server.destroy()?;
     new.server.destroy()
 }

@@ -5,7 +5,7 @@
 
 use super::hold::REFUSAL;
 use super::names;
-use super::sides::{WRITABLE, is_node};
+use super::sides::{PRIVATE, WRITABLE, is_node};
 use crate::progress::Step;
 use crate::sql::{Node, Session};
 use anyhow::{Context, Result};
@@ -48,7 +48,7 @@ pub(super) fn put_up(side: &Node) -> Result<()> {
                PERFORM FROM mtm_move.gate FOR KEY SHARE; \
                IF (SELECT moved FROM mtm_move.state) THEN {REFUSAL}; END IF; \
                RETURN NULL; END $f$; \
-             REVOKE EXECUTE ON FUNCTION mtm_move.pass() FROM PUBLIC; COMMIT"
+             REVOKE EXECUTE ON FUNCTION mtm_move.pass() FROM PUBLIC; {PRIVATE} COMMIT"
         );
         side.ask(&create, &[]).context("the cluster could not be prepared; run this again")?;
     }

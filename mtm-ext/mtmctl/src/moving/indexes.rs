@@ -31,7 +31,10 @@ const LINE: &str =
 
 /// Executes a statement that came as hex: names may have line breaks.
 fn execute(statement: &str) -> Result<String> {
-    Ok(format!("DO $do$ BEGIN EXECUTE convert_from('\\x{}', 'UTF8'); END $do$;", hex(statement)?))
+    Ok(format!(
+        "DO $do$ BEGIN EXECUTE convert_from(decode('{}', 'hex'), 'UTF8'); END $do$;",
+        hex(statement)?
+    ))
 }
 
 /// Statements that take them away again from a schema that was just loaded.

@@ -1,7 +1,7 @@
 //! Rows, by PostgreSQL's logical replication: the old side publishes, the new one subscribes.
 
 use super::gate;
-use super::sides::{FOREIGN, Sides, TABLES};
+use super::sides::{FOREIGN, PRIVATE, Sides, TABLES};
 use super::steps::Facts;
 use crate::progress::Step;
 use crate::sql::{Node, Session};
@@ -29,7 +29,7 @@ const KEYLESS: &str = "c.relreplident = 'n' OR c.relreplident = 'd' AND NOT EXIS
 const UNPUBLISHED: &str = "NOT EXISTS (SELECT FROM pg_catalog.pg_publication_rel AS r \
      JOIN pg_catalog.pg_publication AS p ON p.oid = r.prpubid WHERE p.pubname = 'mtm_move' AND r.prrelid = c.oid)";
 const RESTORE: &str = "DO $do$ DECLARE t record; BEGIN \
-     FOR t IN SELECT relation, CASE was WHEN 'n' THEN 'NOTHING' ELSE 'DEFAULT' END AS was \
+     FOR t IN SELECT pg_catalog.to_regclass(relation) AS relation, CASE was WHEN 'n' THEN 'NOTHING' ELSE 'DEFAULT' END AS was \
        FROM mtm_move.identity WHERE pg_catalog.to_regclass(relation) IS NOT NULL LOOP \
        EXECUTE pg_catalog.format('ALTER TABLE %s REPLICA IDENTITY %s', t.relation, t.was); \
      END LOOP; END $do$; \
@@ -71,7 +71,7 @@ pub(super) fn publish(sides: &Sides) -> Result<()> {
         "CREATE SCHEMA IF NOT EXISTS mtm_move; DO $do$ DECLARE other text := ({FOREIGN}); BEGIN \
            IF other IS NOT NULL THEN RAISE EXCEPTION '%', other; END IF; END $do$;"
     );
-    let sql = format!("{BEGIN} {schema} {CREATE} {} COMMIT;", add_tables());
+    let sql = format!("{BEGIN} {schema} {CREATE} {PRIVATE} {} COMMIT;", add_tables());
     sides.old.ask(&sql, &[]).map(drop).context(
         "the old side's tables could not be published, and nothing was changed there; run this again",
     )

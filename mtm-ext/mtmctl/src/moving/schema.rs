@@ -3,7 +3,7 @@
 use super::dump;
 use super::indexes;
 use super::roles;
-use super::sides::{Sides, is_node, is_superuser};
+use super::sides::{PRIVATE, Sides, is_node, is_superuser};
 use super::trust;
 use crate::progress::Step;
 use crate::sql::Node;
@@ -108,8 +108,13 @@ fn load_with(sides: &Sides, programs: &Path) -> Result<()> {
         dump::text(dump, &[])?
     };
     let later = indexes::put_off(&mut looks)?;
+    let mut first = String::new();
+    if !sides.trusted {
+        trust::names_have_stayed(&mut looks, &sides.old)?;
+        first = trust::nothing_present();
+    }
     drop(looks);
-    let all = format!("BEGIN;\n{roles}\n{dump}\n{later}\n{MARK}\nCOMMIT;\n");
+    let all = format!("BEGIN;\n{first}\n{roles}\n{dump}\n{later}\n{MARK} {PRIVATE}\nCOMMIT;\n");
     sides
         .new
         .ask_unseen(&all)
@@ -144,7 +149,7 @@ pub(super) fn compare(sides: &Sides, expected: &[String]) -> Result<()> {
         found.iter().take(NAMED).cloned().collect::<Vec<_>>().join("\n  "),
         if found.len() > NAMED { "\n  ..." } else { "" }
     );
-    Ok(())
+    if sides.trusted { Ok(()) } else { trust::same_owners(sides) }
 }
 
 fn differences(old: &BTreeSet<String>, new: &BTreeSet<String>) -> Vec<String> {

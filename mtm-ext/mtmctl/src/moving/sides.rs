@@ -35,6 +35,17 @@ pub(super) const FOREIGN: &str = "SELECT pg_catalog.format('%s belongs to %s', w
      ) AS named(rank, what, owner) JOIN pg_roles AS r ON r.oid = owner \
      WHERE NOT r.rolsuper AND r.rolname <> current_user ORDER BY rank LIMIT 1";
 
+/// Takes away what default privileges have given on the move's own things, in the transaction that makes them.
+pub(super) const PRIVATE: &str = "DO $do$ DECLARE given text; BEGIN \
+     FOR given IN SELECT DISTINCT format('REVOKE ALL ON %s FROM %s', what, \
+         CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END) \
+       FROM (SELECT 'SCHEMA mtm_move', nspowner, nspacl FROM pg_namespace WHERE nspname = 'mtm_move' \
+         UNION ALL SELECT format('TABLE mtm_move.%I', relname), relowner, relacl FROM pg_class \
+           WHERE relnamespace = 'mtm_move'::regnamespace) AS own(what, owner, acl) \
+       CROSS JOIN aclexplode(acl) WHERE grantee <> owner LOOP \
+       EXECUTE given; \
+     END LOOP; END $do$;";
+
 /// Of the old side: published, kept, closed, returns, follows.
 const OLD: &str = "SELECT EXISTS (SELECT FROM pg_catalog.pg_publication WHERE pubname = 'mtm_move'), \
      EXISTS (SELECT FROM pg_catalog.pg_replication_slots WHERE slot_name = :'slot'), \

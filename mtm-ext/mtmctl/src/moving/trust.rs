@@ -2,8 +2,10 @@
 //! it, and before version 16 it applies rows as the owner of the subscription.
 
 use super::schema;
+use super::sides::Sides;
 use crate::sql::{Node, Session};
 use anyhow::{Context, Result, ensure};
+use std::collections::BTreeSet;
 
 /// From this major version on a subscription applies rows as the owner of their table.
 const APPLIES_AS_OWNER: u32 = 16;
@@ -46,6 +48,35 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
        OR p.provolatile = 's' AND p.pronamespace = 'pg_catalog'::regnamespace AND p.proname !~ '_to_xml|^current_setting$|^pg_' \
        OR p.proname ~ '^(nextval|random|clock_timestamp|gen_random_uuid|uuid.*)$') ORDER BY 1";
 
+/// What ordinary roles have made that a name in the dump may find in the place of the old side's.
+const PRESENT: &str = "SELECT translate(format('the new side has %s %s of role %s already', o.type, o.identity, \
+       r.oid::regrole), E'\\n\\r', '  ') \
+     FROM (SELECT tableoid, oid, proowner, pronamespace FROM pg_proc \
+       UNION ALL SELECT tableoid, oid, oprowner, oprnamespace FROM pg_operator \
+       UNION ALL SELECT tableoid, oid, typowner, typnamespace FROM pg_type WHERE typelem = 0) AS made(class, object, owner, schema) \
+     JOIN pg_roles AS r ON r.oid = owner JOIN pg_namespace AS n ON n.oid = schema \
+     CROSS JOIN pg_identify_object(class, object, 0) AS o \
+     WHERE NOT r.rolsuper AND r.rolname <> current_user AND n.nspname !~ '^pg_temp' ORDER BY 1";
+
+/// The version of everything that can be called by a name, and of its schema.
+const VERSIONS: &str = "SELECT concat_ws(' ', class, object, version) FROM ( \
+       SELECT tableoid, oid, xmin, oid FROM pg_namespace \
+       UNION ALL SELECT tableoid, oid, xmin, pronamespace FROM pg_proc \
+       UNION ALL SELECT tableoid, oid, xmin, oprnamespace FROM pg_operator \
+       UNION ALL SELECT tableoid, oid, xmin, typnamespace FROM pg_type) AS named(class, object, version, schema) \
+     JOIN pg_namespace AS n ON n.oid = schema WHERE object >= 16384 AND n.nspname !~ '^pg_t'";
+
+/// Who reads rows that come to a table, unless he could anyway.
+const OWNERS: &str = "SELECT translate(format('%I.%I belongs to %I', n.nspname, c.relname, r.rolname), E'\\n\\r', '  ') \
+     FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace JOIN pg_roles AS r ON r.oid = c.relowner \
+     WHERE c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND NOT r.rolsuper";
+
+/// What a role may do beyond its privileges.
+const POWERS: &str = "SELECT translate(format('role %I %s', rolname, power), E'\\n\\r', '  '), rolname FROM pg_roles \
+     CROSS JOIN LATERAL (VALUES (rolsuper, 'is a superuser'), (rolsuper OR rolcreaterole, 'creates roles'), \
+       (rolsuper OR rolbypassrls, 'passes policies'), (rolsuper OR rolreplication, 'replicates')) AS powers(has, power) \
+     WHERE has";
+
 /// What the user can do about it.
 pub(super) const ADVICE: &str = "what ordinary roles have written would run as a superuser; say --trust-owners if \
      these roles may become that";
@@ -62,12 +93,52 @@ fn applies_as_superuser(side: &Node) -> Result<bool> {
 pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
     let mut found = old.ask(&code(applies_as_superuser(new)?))?.concat();
     // A role that is there already stays as it is, and gets the members and functions of its namesake.
-    let roles = "SELECT quote_ident(rolname) FROM pg_roles WHERE";
-    let superusers = new.ask(&format!("{roles} rolsuper"), &[])?.concat();
-    let ordinary = old.ask(&format!("{roles} NOT rolsuper"))?.concat();
-    let raised = ordinary.into_iter().filter(|role| superusers.contains(role));
-    found.extend(raised.map(|role| format!("role {role} is a superuser on the new side only")));
+    let (roles, powers) = (old.ask("SELECT rolname FROM pg_roles")?.concat(), old.ask(POWERS)?);
+    let is_raised = |row: &Vec<String>| {
+        row.last().is_some_and(|role| roles.contains(role)) && !powers.contains(row)
+    };
+    let raised = new.ask(POWERS, &[])?.into_iter().filter(is_raised);
+    found.extend(raised.map(|row| format!("{} on the new side only", row[0])));
+    found.extend(new.ask(PRESENT, &[])?.concat());
     Ok(found)
+}
+
+/// The first statement of the transaction that loads the schema: what was looked for may have come since.
+pub(super) fn nothing_present() -> String {
+    format!(
+        "DO $do$ DECLARE other text := ({PRESENT} LIMIT 1); BEGIN \
+           IF other IS NOT NULL THEN RAISE EXCEPTION '%', other; END IF; END $do$;"
+    )
+}
+
+/// `pg_dump` takes objects from the snapshot of the session that has `looked`, and the names in their expressions
+/// from the present.
+///
+/// # Errors
+/// When these may be others than were looked at.
+pub(super) fn names_have_stayed(looked: &mut Session, old: &Node) -> Result<()> {
+    let now: BTreeSet<String> = old.ask(VERSIONS, &[])?.into_iter().flatten().collect();
+    ensure!(
+        looked.ask(VERSIONS)?.concat().iter().all(|version| now.contains(version)),
+        "a schema, function, operator or type was changed on the old side while its schema was read; run this again"
+    );
+    Ok(())
+}
+
+/// # Errors
+/// When rows would come to a table of an ordinary role that has no such table on the old side.
+pub(super) fn same_owners(sides: &Sides) -> Result<()> {
+    let old: BTreeSet<String> = sides.old.ask(OWNERS, &[])?.into_iter().flatten().collect();
+    let mut others =
+        sides.new.ask(&format!("{OWNERS} AND r.rolname <> current_user"), &[])?.concat();
+    others.retain(|table| !old.contains(table));
+    ensure!(
+        others.is_empty(),
+        "tables have other owners on the new side, who would read their rows; give both the same, or say \
+         --trust-owners:\n  {}",
+        others.join("\n  ")
+    );
+    Ok(())
 }
 
 /// # Errors

@@ -153,11 +153,16 @@ fn perhaps_acknowledged() -> Vec<String> {
         proc::wait(None, Some(20_000));
         proc::check_interrupts();
     }
+    if header.me().is_some() && header.started.load(Ordering::Acquire) == 0 {
+        refuse_unknown();
+    }
     shmem::node(|state| {
         let held: Vec<_> = state.node().map(|node| node.held().collect()).unwrap_or_default();
         let is_in_doubt = |gid: &Gid| {
-            state.participant(gid) == Some(ParticipantState::Prepared)
-                && state.users().get(gid).is_none()
+            matches!(
+                state.participant(gid),
+                Some(ParticipantState::Prepared | ParticipantState::Committing(_))
+            ) && state.users().get(gid).is_none()
         };
         held.into_iter()
             .map(|(gid, _)| gid)
@@ -165,6 +170,21 @@ fn perhaps_acknowledged() -> Vec<String> {
             .map(|gid| gid.to_string())
             .collect()
     })
+}
+
+/// An ERROR if something of the cluster is prepared, of which this node knows nothing.
+fn refuse_unknown() {
+    const ALL: &str = "SELECT pg_catalog.string_agg(gid, ', ') FROM pg_catalog.pg_prepared_xacts \
+         WHERE database = pg_catalog.current_database() AND pg_catalog.starts_with(gid, 'MTM-')";
+    let all = sqlrun::with_own_names(|| Spi::get_one::<String>(ALL));
+    if let Some(gids) = all.unwrap_or_else(|error| pgrx::error!("{error}")) {
+        report::error(
+            PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
+            "transactions of the cluster are prepared, and this node has not read its log yet",
+            &format!("Clients may have been told of {gids}."),
+            "Try again, or run COMMIT PREPARED for each with application_name = mtm_admin.",
+        );
+    }
 }
 
 /// The definitions of sequences are about to change, which would wait for ever. Not for those that `end` before.
@@ -214,10 +234,11 @@ fn unconfigure_node() {
     }
     let in_doubt = perhaps_acknowledged();
     refuse_holders(&in_doubt);
-    check_io(config::remove());
+    // First: afterwards nobody knows which they are.
     for gid in in_doubt.iter().filter(|gid| prepared::commit_now(gid)) {
         report::notice(format!("committed transaction {gid}, whose client may have been told so"));
     }
+    check_io(config::remove());
     crate::durable::remove();
     health::reset();
     sequences::restore_all();

@@ -201,7 +201,7 @@ fn locked_tables_hold_up_nobody(a: &Arena) -> Result<()> {
         says(a, "the last time until", true)?;
         for id in [1, 3] {
             let holder = a.on(id)?.patience(WITHIN);
-            holder.run("BEGIN; LOCK TABLE cont_a_locked")?;
+            holder.run("SET multimaster.row_locks = off; BEGIN; LOCK TABLE cont_a_locked")?;
             past(a, 2)?.run("INSERT INTO cont_the_next VALUES (1)")?;
             says(a, "public.cont_the_next is not the same on all nodes: node 2 differs", true)?;
             says(a, "public.cont_a_locked could not be compared", true)?;

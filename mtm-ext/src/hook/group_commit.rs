@@ -11,12 +11,11 @@ use crate::counters::Phase;
 use crate::pg::shmem::{self, Follower, Locked};
 use crate::pg::{proc, timeouts, walwake, xact};
 use crate::transaction::{commit_record, foreign_data, group_record, prepared_by_crash};
-use crate::{cluster, guc, machine};
+use crate::{guc, machine};
 use core::cell::{Cell, RefCell};
 use mtm_core::{Gid, LocalXid, Lsn};
 use mtm_node::Input;
 use mtm_node::group::{Arrival, PATIENCE_US};
-use mtm_node::protocol::Protocol;
 use pgrx::{PgSqlErrorCode, ereport};
 
 thread_local! {
@@ -186,10 +185,6 @@ pub(super) fn leads() -> bool {
 
 /// The tables that those have locked for whom this process speaks, if a crash may leave all of them prepared.
 pub(super) fn followers_tables() -> Option<Vec<u32>> {
-    // An earlier release, to which this node may go back until then, would give a recovering node the leader's rows only.
-    if !cluster::writes(Protocol::THIRD) {
-        return None;
-    }
     let all: Option<Vec<Locked>> =
         shmem::node(|state| state.led().map(|(_, backend)| backend.locked).collect());
     Some(all?.into_iter().flat_map(Locked::tables).collect())

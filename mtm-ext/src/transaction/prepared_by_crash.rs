@@ -15,10 +15,10 @@
 //! rolled back, so none is announced before the one from which redo begins.
 
 use super::wal_records::LogRecord;
-use super::{commit_record, group_record, prepare_reservation};
+use super::{commit_record, foreign_data, group_record, prepare_reservation};
 use crate::guc;
-use crate::pg::shmem;
 use crate::pg::{compat, walscan, walwake, xact};
+use crate::pg::{session, shmem};
 use compat::server::{TWO_PHASE_END, TWO_PHASE_LOCK, TWO_PHASE_MULTIXACT, TWO_PHASE_STATE_LOCK};
 use core::cell::{Cell, RefCell};
 use core::ptr::null_mut;
@@ -27,6 +27,7 @@ use mtm_core::{Gid, LocalXid};
 use mtm_logrep::announcement::{ABORT_PREFIX, Announcement, CLOSED_PREFIX, KEPT_PREFIX, PREFIX};
 use mtm_logrep::journal::gid_from_bytes;
 use mtm_logrep::kept::{Kept, TakenBack};
+use mtm_node::protocol::Protocol;
 use pgrx::pg_sys;
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -93,6 +94,10 @@ pub fn tables() -> Option<Vec<u32>> {
 fn is_possible() -> bool {
     // A subscriber that asks for prepared transactions cannot take a COMMIT PREPARED without a PREPARE.
     if shmem::header().peers_set().is_empty() || group_record::is_decoded_by_others() {
+        return false;
+    }
+    // A foreign server commits after the decision, for as long as it likes. A standby of release 1.0 knows no such record.
+    if foreign_data::is_used() || !session::writes(Protocol::THIRD) {
         return false;
     }
     let mut file = false;

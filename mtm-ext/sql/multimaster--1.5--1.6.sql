@@ -29,10 +29,17 @@ BEGIN
         EXECUTE format('REVOKE CREATE ON SCHEMA mtm FROM %s CASCADE', grantee);
     END LOOP;
     SELECT string_agg(pg_describe_object(d.classid, d.objid, 0), ', ') INTO things
-        FROM pg_depend AS d JOIN pg_shdepend AS s ON s.classid = d.classid AND s.objid = d.objid
+        FROM pg_depend AS d JOIN (
+            SELECT classid, objid, refobjid FROM pg_shdepend
+                WHERE deptype = 'o' AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
+            -- That catalog knows nothing of the server's own roles, such as pg_database_owner.
+            UNION SELECT tableoid, oid, proowner FROM pg_proc
+            UNION SELECT tableoid, oid, oprowner FROM pg_operator
+            UNION SELECT tableoid, oid, typowner FROM pg_type
+            UNION SELECT tableoid, oid, relowner FROM pg_class
+        ) AS s ON s.classid = d.classid AND s.objid = d.objid
         WHERE d.refclassid = 'pg_namespace'::regclass AND d.refobjid = 'mtm'::regnamespace
-            AND d.classid <> 'pg_default_acl'::regclass AND s.deptype = 'o' AND s.refobjid = ANY (strangers)
-            AND s.dbid = (SELECT oid FROM pg_database WHERE datname = current_database());
+            AND d.classid <> 'pg_default_acl'::regclass AND s.refobjid = ANY (strangers);
     IF things IS NOT NULL THEN
         RAISE WARNING 'schema "mtm" has objects of roles that are no superusers'
             USING DETAIL = format('They are: %s.', things),

@@ -11,6 +11,9 @@ use std::time::SystemTime;
 /// The entries of an archive for the extension. Those for what is in its schema begin with the last words.
 const EXTENSION: [&str; 2] = ["EXTENSION - multimaster", "COMMENT - EXTENSION multimaster"];
 const RIGHTS_IN_ITS_SCHEMA: &str = "ACL mtm ";
+/// Schemas whose entries look like those: names have no quotes there.
+pub(super) const ALIKE: &str =
+    "SELECT oid::regnamespace FROM pg_namespace WHERE nspname ~ '^mtm\\s'";
 
 /// Where the programs of a major version are.
 ///

@@ -100,6 +100,12 @@ fn load_with(sides: &Sides, programs: &Path) -> Result<()> {
     }
     dump.arg("--snapshot").arg(snapshot.concat().concat());
     let dump = if is_node(&sides.old)? {
+        let alike = looks.ask(dump::ALIKE)?.concat();
+        ensure!(
+            alike.is_empty(),
+            "privileges in schema {} would be lost; rename it first",
+            alike.join(", ")
+        );
         if !is_node(&sides.new)? && looks.ask(OTHER_LABELS)? == [["f"]] {
             dump.arg("--no-security-labels");
         }

@@ -45,7 +45,7 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
      FROM code CROSS JOIN regexp_matches(code.tree, ':(?:funcid|opfuncid|aggfnoid|winfnoid) ([0-9]+)', 'g') AS m(found) \
        JOIN pg_proc AS p ON p.oid::text = m.found[1] CROSS JOIN pg_identify_object(code.class, code.object, 0) AS o \
      WHERE p.proowner IN (TABLE ordinary) OR code.owner IN (TABLE ordinary) AND NOT (p.provolatile = 'i' \
-       OR p.provolatile = 's' AND p.pronamespace = 'pg_catalog'::regnamespace AND p.proname !~ '_to_xml|^current_setting$|^pg_' \
+       OR p.provolatile = 's' AND p.oid < 16384 AND p.proname !~ '_to_xml|^current_setting$|^pg_' \
        OR p.proname ~ '^(nextval|random|clock_timestamp|gen_random_uuid|uuid.*)$') ORDER BY 1";
 
 /// What ordinary roles have made that a name in the dump may find in the place of the old side's.
@@ -72,9 +72,12 @@ const OWNERS: &str = "SELECT translate(format('%I.%I belongs to %I', n.nspname, 
      WHERE c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND NOT r.rolsuper";
 
 /// What a role may do beyond its privileges.
-const POWERS: &str = "SELECT translate(format('role %I %s', rolname, power), E'\\n\\r', '  '), rolname FROM pg_roles \
-     CROSS JOIN LATERAL (VALUES (rolsuper, 'is a superuser'), (rolsuper OR rolcreaterole, 'creates roles'), \
-       (rolsuper OR rolbypassrls, 'passes policies'), (rolsuper OR rolreplication, 'replicates')) AS powers(has, power) \
+const POWERS: &str = "SELECT translate(format('role %I %s', r.rolname, power), E'\\n\\r', '  '), r.rolname \
+     FROM pg_roles AS r CROSS JOIN LATERAL ( \
+       VALUES (r.rolsuper, 'is a superuser'), (r.rolcreaterole, 'creates roles'), (r.rolcreatedb, 'creates databases'), \
+         (r.rolbypassrls, 'passes policies'), (r.rolreplication, 'replicates') \
+       UNION ALL SELECT NOT r.rolsuper AND pg_has_role(r.oid, o.oid, 'MEMBER'), format('is a member of %I', o.rolname) \
+         FROM pg_roles AS o WHERE o.rolname <> 'pg_database_owner') AS powers(has, power) \
      WHERE has";
 
 /// What the user can do about it.
@@ -93,7 +96,8 @@ fn applies_as_superuser(side: &Node) -> Result<bool> {
 pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
     let mut found = old.ask(&code(applies_as_superuser(new)?))?.concat();
     // A role that is there already stays as it is, and gets the members and functions of its namesake.
-    let (roles, powers) = (old.ask("SELECT rolname FROM pg_roles")?.concat(), old.ask(POWERS)?);
+    let (roles, powers) =
+        (old.ask("SELECT rolname FROM pg_roles WHERE NOT rolsuper")?.concat(), old.ask(POWERS)?);
     let is_raised = |row: &Vec<String>| {
         row.last().is_some_and(|role| roles.contains(role)) && !powers.contains(row)
     };

@@ -8,7 +8,7 @@ use super::retry_without_functions::{Kind, kind};
 use crate::pg::compat::server::{PLPGSQL_USE_COUNT, PLPGSQL_XMIN};
 use crate::pg::{catalog, rights, xact};
 use crate::report;
-use crate::rows::shared_caches;
+use crate::rows::{found_functions, shared_caches};
 use crate::transaction::statement_hooks;
 use core::cell::{Cell, RefCell};
 use core::ffi::{c_ulong, c_void};
@@ -95,6 +95,9 @@ unsafe extern "C-unwind" fn hook(
         if !begins && is_shared() {
             call_ends(function);
         }
+        if begins && is_shared() {
+            may_begin(function);
+        }
         if let Some(previous) = PREVIOUS {
             previous(event, function, argument);
         }
@@ -102,6 +105,12 @@ unsafe extern "C-unwind" fn hook(
             call_begins(function);
         }
     }
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn may_begin(function: *const pg_sys::FmgrInfo) {
+    // SAFETY: the server's argument.
+    found_functions::check(unsafe { (*function).fn_oid }, CALLERS.with_borrow(Vec::is_empty));
 }
 
 fn is_plpgsql(function: &pg_sys::FmgrInfo) -> bool {

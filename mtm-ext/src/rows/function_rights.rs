@@ -8,7 +8,7 @@
 //! has, who could not act as the owner anyway.
 //!
 //! A function that then does not find what it names is called with the whole path after all, but as a role that
-//! may do nothing: whatever somebody has put into its way gains nothing by it.
+//! may do nothing; and other roles' functions that it finds so are not called (`found_functions`).
 //!
 //! Whatever such a function sets for its session would hold for rows of others, and for as long as the process
 //! lives. So all settings are taken back after it, and the locks that it took for its session are released.

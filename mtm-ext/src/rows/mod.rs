@@ -17,6 +17,7 @@ mod domains;
 mod encode;
 mod error;
 mod find;
+pub mod found_functions;
 pub mod function_rights;
 pub mod function_timeout;
 mod invalidation;

@@ -63,6 +63,11 @@ pub(crate) fn owner() -> Option<Oid> {
     TURN.get().map(|turn| turn.owner)
 }
 
+/// The same, if his functions have the whole path.
+pub(super) fn needy_owner() -> Option<Oid> {
+    TURN.get().filter(|turn| turn.is_needy).map(|turn| turn.owner)
+}
+
 /// Before functions of a table are called. Inside a transaction.
 pub(super) fn begin(turn: Turn) {
     // Bodies are left by a statement that has failed.

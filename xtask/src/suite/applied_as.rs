@@ -160,13 +160,15 @@ fn functions_in_the_way(a: &Arena) -> Result<()> {
            'BEGIN PERFORM public.ap_says(''half''); RETURN n / 2; END'",
     )?;
     let said = Said::now(a);
-    a.run(
-        2,
-        "SET ROLE ap_alice; SET search_path = public, ap_bob; INSERT INTO ap_keyed VALUES (4), (6)",
-    )?;
+    let insert =
+        "SET ROLE ap_alice; SET search_path = public, ap_bob; INSERT INTO ap_keyed VALUES (4), (6)";
+    let refused = a.on(2)?.refused(insert)?;
+    ensure!(refused.state == "42501" && refused.message.contains("ap_half"), "{refused}");
+    // Elsewhere it would see rows of other writers, too.
     let heard = said.since(a)?;
-    ensure!(heard.iter().any(|(node, _)| *node == 2), "nothing was called: {heard:?}");
-    ensure!(!heard.iter().any(|(_, text)| text.contains("as ap_bob")), "{heard:?}");
+    ensure!(!heard.is_empty() && heard.iter().all(|(node, _)| *node == 2), "{heard:?}");
+    a.run(1, "ALTER FUNCTION ap_bob.ap_key SET search_path = ap_bob")?;
+    a.run(2, insert)?;
     a.expect("SELECT count(*) FROM ap_keyed", "2")?;
     a.run(1, GONE).map(drop)
 }

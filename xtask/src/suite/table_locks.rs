@@ -315,7 +315,8 @@ fn nobody_waits_for_who_may_not_change(a: &Arena) -> Result<()> {
                 let free = |node| {
                     a.run(node, "BEGIN; LOCK tl_others IN ACCESS SHARE MODE NOWAIT").map(drop)
                 };
-                free(2).and(free(3)).and(commit(&user))
+                let looked = [2, 3].into_iter().try_for_each(free);
+                commit(&user).and(looked)
             },
         );
         looked?;

@@ -11,8 +11,8 @@ DECLARE
     things text;
 BEGIN
     PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
-    strangers := ARRAY(SELECT oid FROM pg_roles WHERE NOT rolsuper AND rolname <> current_user
-        AND oid <> (SELECT datdba FROM pg_database WHERE datname = current_database()));
+    -- The functions have their owner's rights, and find their tables by the schema's name.
+    strangers := ARRAY(SELECT oid FROM pg_roles WHERE NOT pg_has_role(oid, current_user, 'MEMBER'));
     SELECT pg_get_userbyid(nspowner) INTO who FROM pg_namespace
         WHERE nspname = 'referee' AND nspowner = ANY (strangers);
     IF FOUND THEN

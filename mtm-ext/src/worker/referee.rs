@@ -28,7 +28,12 @@ const REQUIRE_REFEREE: &str = "DO $$ BEGIN \
     IF current_setting('is_superuser')::bool AND EXISTS (SELECT FROM pg_extension e \
         JOIN pg_namespace n ON n.oid = e.extnamespace LEFT JOIN pg_proc p ON p.pronamespace = n.oid \
         JOIN pg_roles r ON r.oid IN (n.nspowner, p.proowner) WHERE e.extname = 'referee' AND NOT r.rolsuper) THEN \
-    RAISE 'the extension referee belongs to an ordinary role: do not connect to it as a superuser'; END IF; END $$";
+    RAISE 'the extension referee belongs to an ordinary role: do not connect to it as a superuser'; END IF; \
+    IF EXISTS (SELECT FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace \
+        JOIN pg_roles r ON r.oid = e.extowner \
+        WHERE e.extname = 'referee' AND r.rolsuper AND NOT pg_has_role(n.nspowner, r.oid, 'MEMBER')) THEN \
+    RAISE 'the schema of the extension referee belongs to an ordinary role: give it to the owner of the extension'; \
+    END IF; END $$";
 
 /// What there is of the connection.
 enum State {

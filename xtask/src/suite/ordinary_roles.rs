@@ -248,6 +248,9 @@ fn no_referee_of_theirs(a: &Arena) -> Result<()> {
     };
     asks(DATABASE)?;
     says("the referee: the database does not have the extension referee")?;
+    // He could put other tables under the names that a superuser's functions use.
+    judge.run("DROP FUNCTION referee.clean")?;
+    denied(&open(server, DATABASE, "dbname=ord_court")?, "CREATE EXTENSION referee")?;
     judge.run("DROP SCHEMA referee CASCADE; CREATE EXTENSION referee")?;
     says("the referee: the extension referee belongs to an ordinary role")?;
     let was_asked = || judge.one("SELECT count(*) FROM referee.generation").map(|rows| rows != "0");

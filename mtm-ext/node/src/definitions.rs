@@ -139,6 +139,8 @@ const BY_HAND: &str = "-- No statement mends this alone. If it stays after the o
 const LOOK_FIRST: &str = "-- If you trust what this does with what that node has now: ";
 /// Before what the query knows to call functions of users.
 const RUNS: &str = "-- If you trust the functions of users that it may run with your rights: ";
+/// A repair has the rights of the owner that the object should have, and may run what its present one has written.
+const OWNER_FIRST: &str = "-- It has another owner on that node. Look at what he has put there, mend the owner, and compare again.";
 /// In place of the definition of a password.
 const HIDDEN: &str = "(not shown)";
 
@@ -302,8 +304,23 @@ pub fn findings<'a>(
     right: impl Fn(&[Option<&'a str>]) -> usize,
 ) -> Vec<Finding> {
     let names: BTreeSet<&String> = nodes.iter().flat_map(BTreeMap::keys).collect();
+    let owners: Vec<&String> =
+        names.iter().copied().filter(|name| name.starts_with("owner of ")).collect();
+    // Whether an ordinary role owns it, or its table, on the one node and not on the other.
+    let is_of_another = |name: &str, relation: Option<&String>, on: usize, right: usize| {
+        let is_about = |owner: &str, one: &Definition| {
+            owner.strip_prefix("owner of ") == Some(name)
+                || relation.is_some() && one.relation.as_ref() == relation
+        };
+        !name.starts_with("owner of ")
+            && owners.iter().any(|owner| {
+                nodes[on].get(*owner).zip(nodes[right].get(*owner)).is_some_and(|(one, other)| {
+                    is_about(owner, one) && one.owner.is_some() && one.owner != other.owner
+                })
+            })
+    };
     let mut found = Vec::new();
-    for name in names {
+    for name in names.iter().copied() {
         let all: Vec<Option<&'a Definition>> = nodes.iter().map(|node| node.get(name)).collect();
         let texts: Vec<Option<&'a str>> =
             all.iter().map(|one| one.map(|one| one.text.as_str())).collect();
@@ -318,7 +335,10 @@ pub fn findings<'a>(
                 right,
                 found: texts[on].map(shown),
                 expected: texts[right].map(shown),
-                repair: repair(name, all[on], all[right]),
+                repair: match is_of_another(name, relation.as_ref(), on, right) {
+                    true => OWNER_FIRST.to_owned(),
+                    false => repair(name, all[on], all[right]),
+                },
                 owner: all[right].or(all[on]).and_then(|one| one.owner.clone()),
                 schema: all[right].or(all[on]).and_then(|one| one.schema.clone()),
             });
@@ -393,6 +413,28 @@ mod tests {
         assert_eq!(repair("-- If: DROP \"a\nb\rc\"", "-"), "-- If: DROP \"a\n-- b\r-- c\"");
         assert_eq!(repair("ALTER \"a\nb\"", "-- If"), format!("{LOOK_FIRST}ALTER \"a\n-- b\""));
         assert_eq!(repair("ALTER \"a\nb\"", "ALTER"), "ALTER \"a\nb\"");
+    }
+
+    #[test]
+    fn what_another_role_has_is_not_repaired_before_its_owner() {
+        let node = |owner: &str, kind: &str| {
+            definitions(vec![
+                row(["owner of table t", "t", owner, "-", "ALTER OWNER", "-", owner]),
+                row(["column c of t", "t", kind, "-", "ALTER TYPE", "-", owner]),
+                row(["column c of u", "u", kind, "-", "ALTER TYPE", "-", "-"]),
+            ])
+        };
+        let repairs = |nodes: [_; 2]| {
+            findings(&nodes, |_| 0).into_iter().map(|one| one.repair).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            repairs([node("-", "a"), node("bob", "b")]),
+            [OWNER_FIRST, "ALTER TYPE", "ALTER OWNER"]
+        );
+        assert_eq!(
+            repairs([node("bob", "a"), node("-", "b")]),
+            ["ALTER TYPE", "ALTER TYPE", "ALTER OWNER"]
+        );
     }
 
     #[test]

@@ -35,6 +35,8 @@ thread_local! {
     static COMPILED: RefCell<HashMap<Oid, Vec<Compiled>>> = RefCell::new(HashMap::new());
     /// Those of the calls that are under way. When one ends, the server may have another user than when it began.
     static CALLERS: RefCell<Vec<Option<Caller>>> = const { RefCell::new(Vec::new()) };
+    /// For each of them, whether its caller reads past policies that are forced on owners.
+    static UNFORCED: RefCell<Vec<bool>> = const { RefCell::new(Vec::new()) };
     /// A transaction, and for whom each place has called a function in SQL last in it.
     static PLANNED: RefCell<(u32, HashMap<usize, Option<Caller>>)> = RefCell::default();
     /// The address of PL/pgSQL's handler.
@@ -131,6 +133,9 @@ unsafe extern "C-unwind" fn call_begins(function: *mut pg_sys::FmgrInfo) {
         shared_caches::called();
     }
     CALLERS.with_borrow_mut(|callers| callers.push(caller));
+    // Our queries see all rows of a table. A user's function would also see all behind other owners' views.
+    let is_unforced = caller.is_some() && rights::force_policies(true);
+    UNFORCED.with_borrow_mut(|all| all.push(is_unforced));
 }
 
 fn compile_anew(function: &mut pg_sys::FmgrInfo, caller: Option<Caller>) {
@@ -149,6 +154,9 @@ fn compile_anew(function: &mut pg_sys::FmgrInfo, caller: Option<Caller>) {
 unsafe extern "C-unwind" fn call_ends(function: *mut pg_sys::FmgrInfo) {
     // SAFETY: the server's argument.
     let function = unsafe { &*function };
+    if UNFORCED.with_borrow_mut(Vec::pop) == Some(true) {
+        rights::force_policies(false);
+    }
     // Without one it has begun before this process was shared.
     let compiled = (function.fn_extra, CALLERS.with_borrow_mut(Vec::pop).flatten());
     if is_plpgsql(function) && !function.fn_extra.is_null() {

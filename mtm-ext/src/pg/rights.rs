@@ -77,6 +77,13 @@ pub fn has_acted_for_others() -> bool {
     HAS_ACTED.get()
 }
 
+/// Says whether `FORCE ROW LEVEL SECURITY` counts for the current user. Returns whether it did not.
+pub fn force_policies(forces: bool) -> bool {
+    let (User(role, context), flag) = (User::current(), pg_sys::SECURITY_NOFORCE_RLS.cast_signed());
+    User(role, if forces { context & !flag } else { context | flag }).resume();
+    context & flag != 0
+}
+
 /// As whom this process acts at a moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct User(Oid, i32);

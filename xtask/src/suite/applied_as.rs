@@ -12,6 +12,7 @@ checks!("applied_as":
     periods_of_foreign_keys,
     functions_in_the_way,
     functions_found_by_name,
+    policies_hold_for_functions,
     functions_in_closed_schemas,
     constants_of_domains,
     settings_of_functions,
@@ -170,6 +171,23 @@ fn functions_in_the_way(a: &Arena) -> Result<()> {
     a.run(1, "ALTER FUNCTION ap_bob.ap_key SET search_path = ap_bob")?;
     a.run(2, insert)?;
     a.expect("SELECT count(*) FROM ap_keyed", "2")?;
+    a.run(1, GONE).map(drop)
+}
+
+/// Also those that are forced on the owner of a view, which nodes' own queries pass.
+fn policies_hold_for_functions(a: &Arena) -> Result<()> {
+    make_roles(a)?;
+    a.run(
+        1,
+        "SET ROLE ap_alice; CREATE TABLE ap_secret(id int PRIMARY KEY); INSERT INTO ap_secret VALUES (1);
+         ALTER TABLE ap_secret ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+         CREATE VIEW ap_shown AS SELECT * FROM ap_secret; GRANT SELECT ON ap_shown TO ap_bob;
+         SET ROLE ap_bob; CREATE FUNCTION ap_looks(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS
+           $$ BEGIN IF EXISTS (SELECT FROM public.ap_shown) THEN RAISE 'it is seen'; END IF; RETURN n; END $$;
+         CREATE TABLE ap_looking(id int PRIMARY KEY); CREATE INDEX ON ap_looking (ap_looks(id))",
+    )?;
+    a.run(2, "SET ROLE ap_bob; INSERT INTO ap_looking VALUES (1), (2)")?;
+    a.expect("SELECT count(*) FROM ap_looking", "2")?;
     a.run(1, GONE).map(drop)
 }
 

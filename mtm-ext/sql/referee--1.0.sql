@@ -13,6 +13,13 @@ BEGIN
     PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
     -- The functions have their owner's rights, and find their tables by the schema's name.
     strangers := ARRAY(SELECT oid FROM pg_roles WHERE NOT pg_has_role(oid, current_user, 'MEMBER'));
+    -- A dump of the database owner's referee gives him the schema first.
+    SELECT pg_get_userbyid(nspowner) INTO who FROM pg_namespace JOIN pg_database ON datdba = nspowner
+        WHERE nspname = 'referee' AND nspowner = ANY (strangers) AND datname = current_database();
+    IF FOUND AND pg_has_role(who, 'USAGE') THEN
+        EXECUTE format('ALTER SCHEMA referee OWNER TO %I; GRANT USAGE ON SCHEMA referee TO %I', current_user, who);
+        RAISE WARNING 'schema "referee" belonged to role "%", and belongs to "%" now', who, current_user;
+    END IF;
     SELECT pg_get_userbyid(nspowner) INTO who FROM pg_namespace
         WHERE nspname = 'referee' AND nspowner = ANY (strangers);
     IF FOUND THEN

@@ -250,7 +250,10 @@ fn no_referee_of_theirs(a: &Arena) -> Result<()> {
     says("the referee: the database does not have the extension referee")?;
     // He could put other tables under the names that a superuser's functions use.
     judge.run("DROP FUNCTION referee.clean")?;
-    denied(&open(server, DATABASE, "dbname=ord_court")?, "CREATE EXTENSION referee")?;
+    let owner = open(server, DATABASE, "dbname=ord_court")?.one(
+        "BEGIN; CREATE EXTENSION referee; SELECT nspowner::regrole FROM pg_namespace WHERE nspname = 'referee'",
+    )?;
+    ensure!(owner != "ord_judge", "the schema of a superuser's referee is his");
     judge.run("DROP SCHEMA referee CASCADE; CREATE EXTENSION referee")?;
     says("the referee: the extension referee belongs to an ordinary role")?;
     let was_asked = || judge.one("SELECT count(*) FROM referee.generation").map(|rows| rows != "0");

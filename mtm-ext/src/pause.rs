@@ -69,7 +69,7 @@ pub fn left_us(state: &mut NodeState, told: bool) -> Option<u64> {
         // Until now it could tell readers elsewhere not to wait for it.
         node.begins_to_commit(&gid);
     }
-    let together = state.led().map(|(_, backend)| backend.hidden = true).count() > 0;
+    let together = !state.each_led(|backend| backend.hidden = true).is_empty();
     state.mine().hidden = together;
     None
 }

@@ -185,8 +185,9 @@ pub(super) fn leads() -> bool {
 
 /// The tables that those have locked for whom this process speaks, if a crash may leave all of them prepared.
 pub(super) fn followers_tables() -> Option<Vec<u32>> {
-    let all: Option<Vec<Locked>> =
-        shmem::node(|state| state.led().map(|(_, backend)| backend.locked).collect());
+    let mut all = Vec::new();
+    shmem::node(|state| state.each_led(|backend| all.push(backend.locked)));
+    let all: Option<Vec<Locked>> = all.into_iter().collect();
     Some(all?.into_iter().flat_map(Locked::tables).collect())
 }
 

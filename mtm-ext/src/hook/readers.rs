@@ -94,11 +94,11 @@ fn look(state: &mut NodeState, rows: Reach) -> Look {
         };
         all.push((Awaited::Named(gid), changes));
     }
-    let hidden = |(at, b): (usize, &Backend)| {
+    let hidden = |(at, b): (proc::ProcNo, &Backend)| {
         let (number, _) = b.changes.filter(|_| b.hidden)?;
-        Some((b.announced(), Awaited::Hidden(at as proc::ProcNo, number), b.changes.map(own)))
+        Some((b.announced(), Awaited::Hidden(at, number), b.changes.map(own)))
     };
-    let hidden: Vec<_> = state.backends.iter().enumerate().filter_map(hidden).collect();
+    let hidden: Vec<_> = state.busy().filter_map(hidden).collect();
     for (gid, awaited, changes) in hidden {
         let entry = gid.and_then(|gid| state.node()?.transaction(&gid));
         let is_secret =

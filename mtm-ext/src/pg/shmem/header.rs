@@ -133,8 +133,6 @@ pub struct Header {
     pub has_table_locks: AtomicU32,
     /// So many times a sequence was set, perhaps back.
     pub sequences_set: AtomicU64,
-    /// So many readers wait.
-    pub readers: AtomicU32,
     /// When the replay of `replay_from` began; monotonic us.
     pub replay_begun_us: AtomicU64,
     /// Where in that node's log it began.

@@ -26,6 +26,7 @@ pub(super) struct Shared {
     pub(super) core: *mut Option<Core>,
     pub(super) deferred: *mut Deferred,
     pub(super) backends: *mut Backend,
+    pub(super) busy: *mut u64,
     pub(super) refusals: *mut Option<RefusalCopy>,
     pub(super) applications: *mut Applications,
     pub(super) wanted_rows: *mut [AtomicU64; 2],
@@ -105,6 +106,7 @@ fn total() -> usize {
         + align(size_of::<Option<Core>>())
         + align(size_of::<Deferred>())
         + align(sizes.backends * size_of::<Backend>())
+        + align(sizes.backends.div_ceil(64) * 8)
         + align(sizes.backends * size_of::<Option<RefusalCopy>>())
         + align(sizes.backends * size_of::<Applications>())
         + align(sizes.backends * size_of::<[AtomicU64; 2]>())
@@ -163,7 +165,8 @@ extern "C-unwind" fn startup() {
         let core = start.add(align(size_of::<Header>()));
         let deferred = core.add(align(size_of::<Option<Core>>()));
         let backends = deferred.add(align(size_of::<Deferred>()));
-        let refusals = backends.add(align(sizes.backends * size_of::<Backend>()));
+        let busy = backends.add(align(sizes.backends * size_of::<Backend>()));
+        let refusals = busy.add(align(sizes.backends.div_ceil(64) * 8));
         let n_entries = entries();
         let applications = refusals.add(align(sizes.backends * size_of::<Option<RefusalCopy>>()));
         let wanted_rows = applications.add(align(sizes.backends * size_of::<Applications>()));
@@ -183,6 +186,7 @@ extern "C-unwind" fn startup() {
             core: core.cast(),
             deferred: deferred.cast(),
             backends: backends.cast(),
+            busy: busy.cast(),
             refusals: refusals.cast(),
             applications: applications.cast(),
             wanted_rows: wanted_rows.cast(),

@@ -3,8 +3,7 @@
 
 use super::Text;
 use crate::pg::proc::{self, ProcNo};
-use crate::pg::{shmem, xact};
-use core::sync::atomic::Ordering;
+use crate::pg::xact;
 use mtm_core::{GenNum, Gid, Instant, NodeId, NodeSet, Token};
 use mtm_generations as generations;
 use mtm_node::group::{Arrival, Groups};
@@ -14,6 +13,7 @@ use mtm_node::table::{Slot, Table};
 use mtm_node::user::{Obstacle, Operation, User, Users};
 use mtm_node::{Core, Entry, Node, Outcome, Role};
 use mtm_paxos::commit::{Decree, ParticipantState};
+use smallvec::SmallVec;
 
 /// A member's refusal, as it came.
 #[derive(Clone, Copy)]
@@ -302,6 +302,9 @@ impl Deferred {
     }
 }
 
+/// Slots of processes.
+pub type Processes = SmallVec<[ProcNo; 32]>;
+
 /// The machine and what its driver notes, under their lock.
 pub struct NodeState {
     pub(super) core: &'static mut Option<Core>,
@@ -309,6 +312,8 @@ pub struct NodeState {
     pub(super) users: &'static mut [Slot<User>],
     /// By process.
     pub backends: &'static mut [Backend],
+    /// A bit for each of them that commits or waits to read: of hundreds, a few.
+    pub(super) busy: &'static mut [u64],
     /// The first refusal that came, by process as `backends`: apart from them, for it is large.
     pub refusals: &'static mut [Option<RefusalCopy>],
     /// By process, too.
@@ -363,10 +368,33 @@ impl NodeState {
         }
     }
 
+    /// The processes that commit or wait to read.
+    pub fn busy(&self) -> impl Iterator<Item = (ProcNo, &Backend)> {
+        let bits = |(word, bits): (usize, &u64)| {
+            let rest = |bits: &u64| Some(bits & (bits - 1)).filter(|rest| *rest != 0);
+            let all = core::iter::successors(Some(*bits).filter(|bits| *bits != 0), rest);
+            all.map(move |bits| 64 * word + bits.trailing_zeros() as usize)
+        };
+        self.busy.iter().enumerate().flat_map(bits).map(|at| (at as ProcNo, &self.backends[at]))
+    }
+
+    /// Those of them that are such.
+    fn busy_where(&self, is_one: impl Fn(&Backend) -> bool) -> Processes {
+        self.busy().filter(|(_, backend)| is_one(backend)).map(|(at, _)| at).collect()
+    }
+
+    /// After this process has changed its place.
+    fn note_busy(&mut self) {
+        let (at, mine) = (proc::my_procno() as usize, self.mine());
+        let is_busy = mine.reads || mine.gid.is_some() || mine.changes.is_some();
+        self.busy[at / 64] =
+            self.busy[at / 64] & !(1 << (at % 64)) | u64::from(is_busy) << (at % 64);
+    }
+
     /// The process that announced this transaction.
     pub fn backend_of(&mut self, gid: &Gid) -> Option<(ProcNo, &mut Backend)> {
-        let at = self.backends.iter().position(|b| b.gid == Some(*gid))?;
-        Some((at as ProcNo, &mut self.backends[at]))
+        let (at, _) = self.busy().find(|(_, b)| b.gid == Some(*gid))?;
+        Some((at, &mut self.backends[at as usize]))
     }
 
     /// Keeps why a member refuses the transaction of this process.
@@ -388,6 +416,7 @@ impl NodeState {
         self.backends[at] =
             Backend { gid, under_way, listens, emits, of_nodes, changes, ..Backend::FREE };
         self.refusals[at] = None;
+        self.note_busy();
         if gid.is_some() {
             self.applications[at] = Applications::of(&xact::application_name());
         }
@@ -418,6 +447,7 @@ impl NodeState {
         self.mine().locked = locked;
         self.mine().changes = Some((xid, tables));
         self.mine().follows = None;
+        self.note_busy();
         self.applications[proc::my_procno() as usize].winner = None;
         let arrival = self.groups.arrive(proc::my_procno(), proc::now());
         match arrival {
@@ -438,9 +468,8 @@ impl NodeState {
     fn take_lead(&mut self, from: ProcNo, xid: u32) {
         let me = proc::my_procno();
         self.groups.hand_over(from, me);
-        for backend in self.backends.iter_mut() {
-            if let Some(Follower::Gathers { leader, .. }) = &mut backend.follows
-                && *leader == from
+        for at in self.led_by(from) {
+            if let Some(Follower::Gathers { leader, .. }) = &mut self.backends[at as usize].follows
             {
                 *leader = me;
             }
@@ -455,14 +484,14 @@ impl NodeState {
             return None;
         }
         self.mine().under_way = true;
-        let gathers = |backend: &mut Backend| match backend.follows {
-            Some(Follower::Gathers { leader, xid }) if leader == me => {
-                backend.follows = Some(Follower::Announced { leader, gid: None });
-                Some(xid)
-            }
-            _ => None,
+        let led = self.led_by(me);
+        let gathers = |at: ProcNo| {
+            let follows = &mut self.backends[at as usize].follows;
+            let Some(Follower::Gathers { xid, .. }) = *follows else { return None };
+            *follows = Some(Follower::Announced { leader: me, gid: None });
+            Some(xid)
         };
-        Some(self.backends.iter_mut().filter_map(gathers).collect())
+        Some(led.into_iter().filter_map(gathers).collect())
     }
 
     /// This process' transaction does not wait with its leader any more, if it does.
@@ -475,41 +504,38 @@ impl NodeState {
 
     /// Tells those for whom this process speaks what became of them; it does so no more. Returns whom
     /// to wake.
-    pub fn release(&mut self, fate: Follower) -> Vec<ProcNo> {
-        let me = proc::my_procno();
-        self.groups.disperse(me);
-        self.led().map(|(procno, backend)| (procno, backend.follows = Some(fate)).0).collect()
+    pub fn release(&mut self, fate: Follower) -> Processes {
+        self.groups.disperse(proc::my_procno());
+        self.each_led(|backend| backend.follows = Some(fate))
     }
 
     /// Those for whom this process speaks are announced under this name.
     pub fn name_followers(&mut self, gid: Gid) {
-        let leader = proc::my_procno();
-        let follows = Follower::Announced { leader, gid: Some(gid) };
-        self.led().for_each(|(_, backend)| backend.follows = Some(follows));
+        let follows = Follower::Announced { leader: proc::my_procno(), gid: Some(gid) };
+        self.each_led(|backend| backend.follows = Some(follows));
     }
 
-    /// Those for whom this process speaks.
-    pub fn led(&mut self) -> impl Iterator<Item = (ProcNo, &mut Backend)> {
-        let me = proc::my_procno();
-        let all = self.backends.iter_mut().enumerate();
-        all.filter(move |(_, b)| b.follows.is_some_and(|follows| follows.is_led_by(me)))
-            .map(|(at, backend)| (at as ProcNo, backend))
+    fn led_by(&self, leader: ProcNo) -> Processes {
+        self.busy_where(|b| b.follows.is_some_and(|follows| follows.is_led_by(leader)))
+    }
+
+    /// Runs `body` with each one for whom this process speaks, and returns them.
+    pub fn each_led(&mut self, mut body: impl FnMut(&mut Backend)) -> Processes {
+        let led = self.led_by(proc::my_procno());
+        led.iter().for_each(|at| body(&mut self.backends[*at as usize]));
+        led
     }
 
     /// Processes whose transactions are announced under this name by others.
-    pub fn followers_of(&self, gid: Gid) -> impl Iterator<Item = ProcNo> {
-        let is_one = move |b: &Backend| b.follows.is_some_and(|follows| follows.gid() == Some(gid));
-        let all = self.backends.iter().enumerate();
-        all.filter(move |(_, b)| is_one(b)).map(|(at, _)| at as ProcNo)
+    pub fn followers_of(&self, gid: Gid) -> impl Iterator<Item = ProcNo> + use<> {
+        self.busy_where(|b| b.follows.and_then(Follower::gid) == Some(gid)).into_iter()
     }
 
     /// The commit of this transaction is told. If it is a group, readers wait for each of its members from here on.
     pub fn hide_group(&mut self, gid: Gid) {
         let mut is_group = false;
-        for backend in self.backends.iter_mut() {
-            if backend.follows.and_then(Follower::gid) == Some(gid) {
-                (backend.hidden, is_group) = (true, true);
-            }
+        for at in self.followers_of(gid) {
+            (self.backends[at as usize].hidden, is_group) = (true, true);
         }
         if is_group && let Some((_, leader)) = self.backend_of(&gid) {
             leader.hidden = true;
@@ -519,20 +545,13 @@ impl NodeState {
     /// Whether this process reads, and waits.
     pub fn read(&mut self, reads: bool) {
         if core::mem::replace(&mut self.mine().reads, reads) != reads {
-            let readers = &shmem::header().readers;
-            let _ = match reads {
-                true => readers.fetch_add(1, Ordering::AcqRel),
-                false => readers.fetch_sub(1, Ordering::AcqRel),
-            };
+            self.note_busy();
         }
     }
 
     /// Readers who wait.
     pub fn readers(&self) -> impl Iterator<Item = ProcNo> {
-        // Mostly there is none: then nobody goes through all processes.
-        let waits = shmem::header().readers.load(Ordering::Acquire) > 0;
-        let all: &[Backend] = if waits { &self.backends[..] } else { &[] };
-        all.iter().enumerate().filter(|(_, b)| b.reads).map(|(at, _)| at as ProcNo)
+        self.busy().filter(|(_, b)| b.reads).map(|(at, _)| at)
     }
 
     /// This process' place.

@@ -191,7 +191,13 @@ pub fn ended() {
         );
     }
     group_commit::rolled_back(ANNOUNCED.get().filter(|_| !IN_BARRIER.get()));
-    let Some(gid) = ANNOUNCED.take() else { return };
+    let had_place = group_commit::had_arrived();
+    let Some(gid) = ANNOUNCED.take() else {
+        if had_place {
+            free_mine();
+        }
+        return;
+    };
     let input = match IN_BARRIER.replace(false) {
         true => Input::AnnouncementFailed(gid),
         false => Input::Cancel(gid),

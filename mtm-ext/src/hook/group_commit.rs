@@ -23,6 +23,8 @@ thread_local! {
     static LEADS: Cell<bool> = const { Cell::new(false) };
     /// Numbers of the transactions for which it speaks.
     static FOLLOWERS: RefCell<Vec<u32>> = const { RefCell::new(Vec::new()) };
+    /// It has a place among those who are under way or gather, also before it has a name.
+    static HAS_ARRIVED: Cell<bool> = const { Cell::new(false) };
     /// Another process speaks for this one's transaction.
     static FOLLOWS: Cell<bool> = const { Cell::new(false) };
     /// The commit record of this process' transaction is written, under this name.
@@ -51,6 +53,7 @@ pub(super) fn is_possible() -> bool {
 pub(super) fn decide(xid: LocalXid) -> Lsn {
     commit::make_ready();
     let locked = prepared_by_crash::tables().and_then(|tables| Locked::new(&tables));
+    HAS_ARRIVED.set(true);
     let decided = match shmem::node(|state| state.arrive(xid.short(), commit::tables(), locked)) {
         Arrival::Alone => None,
         Arrival::Leads => lead(xid),
@@ -213,6 +216,7 @@ pub(super) fn committed() -> Option<Gid> {
 pub(super) fn take_committed() -> Option<Gid> {
     group_record::begin_count();
     FOLLOWS.set(false);
+    HAS_ARRIVED.set(false);
     let gid = COMMITTED.take()?;
     let readers: Vec<_> = shmem::node(|state| {
         state.mine().hidden = false;
@@ -244,4 +248,9 @@ pub(super) fn rolled_back(announced: Option<Gid>) {
         }
         commit::free_mine();
     }
+}
+
+/// After that: whether it had a place, which is to be given back.
+pub(super) fn had_arrived() -> bool {
+    HAS_ARRIVED.take()
 }

@@ -19,6 +19,7 @@ use core::sync::atomic::Ordering;
 use mtm_node::lock_manager::{Row, Strength};
 use pgrx::IntoDatum;
 use pgrx::pg_sys::{self, CmdType, LockTupleMode, LockWaitPolicy, NodeTag, Oid};
+use std::collections::BTreeMap;
 
 type Execute = unsafe extern "C-unwind" fn(*mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot;
 
@@ -69,7 +70,12 @@ struct Watched {
     enough_values: bool,
 }
 
+/// Of so many names a session remembers the hash.
+const MOST_HASHES: usize = 1024;
+
 thread_local! {
+    /// To compute one is a large part of a small statement.
+    static HASHES: RefCell<BTreeMap<Vec<u8>, u64>> = const { RefCell::new(BTreeMap::new()) };
     /// Plans that run in this session.
     static WATCHED: RefCell<Vec<Watched>> = const { RefCell::new(Vec::new()) };
 }
@@ -516,11 +522,21 @@ unsafe fn name_of(relation: pg_sys::Relation) -> u64 {
 pub fn hash_name(schema: &[u8], name: &[u8]) -> u64 {
     let cluster = shmem::header().cluster_id.load(Ordering::Relaxed).to_be_bytes();
     let text = [&cluster[..], schema, b"\0", name].concat();
+    if let Some(hash) = HASHES.with_borrow(|known| known.get(&text).copied()) {
+        return hash;
+    }
     // SAFETY: the server's function with its one argument, a `bytea`, as its result is.
     let hash: Option<Vec<u8>> =
-        unsafe { pgrx::direct_function_call(pg_sys::sha256_bytea, &[text.into_datum()]) };
+        unsafe { pgrx::direct_function_call(pg_sys::sha256_bytea, &[text[..].into_datum()]) };
     let hash = hash.expect("every text has a hash");
-    u64::from_be_bytes(*hash.first_chunk().expect("a hash of 32 bytes"))
+    let hash = u64::from_be_bytes(*hash.first_chunk().expect("a hash of 32 bytes"));
+    HASHES.with_borrow_mut(|known| {
+        if known.len() >= MOST_HASHES {
+            known.clear();
+        }
+        known.insert(text, hash);
+    });
+    hash
 }
 
 /// The index by whose columns a table's rows are known, or 0.

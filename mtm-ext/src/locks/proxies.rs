@@ -4,7 +4,7 @@
 //! that is to be applied, and its own changes need the tables.
 
 use crate::pg::proc::{self, ProcNo};
-use crate::pg::{lock_queue, lockwait, shmem};
+use crate::pg::{lock_queue, lockwait, shmem, xact};
 use core::sync::atomic::Ordering;
 use mtm_core::Gid;
 use mtm_node::lock_manager::Proxy;
@@ -100,7 +100,7 @@ pub fn take_over(gid: &Gid) {
         });
         proc::wake(seen.at);
     };
-    for (table, mode) in lockwait::tables_of(seen.pid) {
+    for (table, mode) in xact::tables_locked_by(seen.at, seen.pid) {
         tell(|proxy| proxy.heir = Some(proc::my_procno() as usize));
         // SAFETY: a lock of this transaction.
         unsafe { pg_sys::LockRelationOid(table, mode) };

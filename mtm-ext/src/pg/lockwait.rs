@@ -92,27 +92,6 @@ pub fn waiters() -> Vec<ProcNo> {
     (0..count.cast_signed()).filter(|procno| is_waiting(*procno)).collect()
 }
 
-/// The tables that the process with this pid has locked, and how. Inside a transaction.
-pub fn tables_of(pid: i32) -> Vec<(Oid, i32)> {
-    // SAFETY: a copy of the lock table with as many elements as it says, which is freed here.
-    unsafe {
-        let data = pg_sys::GetLockStatusData();
-        let all = core::slice::from_raw_parts((*data).locks, (*data).nelements as usize);
-        let is_table = |lock: &pg_sys::LockInstanceData| {
-            u32::from(lock.locktag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION
-        };
-        let mut tables = Vec::new();
-        for lock in all.iter().filter(|lock| lock.pid == pid && is_table(lock)) {
-            let modes = (1..=pg_sys::AccessExclusiveLock.cast_signed()).rev();
-            let held = modes.filter(|mode| lock.holdMask & 1 << mode != 0);
-            tables.extend(held.map(|mode| (Oid::from(lock.locktag.locktag_field2), mode)));
-        }
-        pg_sys::pfree((*data).locks.cast());
-        pg_sys::pfree(data.cast());
-        tables
-    }
-}
-
 /// Whether this process' transaction has this very lock on the table.
 pub fn holds(table: Oid, mode: i32) -> bool {
     compat::holds_lock(&tag_of(table), mode)

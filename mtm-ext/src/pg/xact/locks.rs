@@ -3,6 +3,7 @@
 use super::catalogs::is_catalog;
 use super::process::my_database;
 use crate::pg::compat;
+use crate::pg::proc::{self, ProcNo};
 use pgrx::pg_sys;
 
 /// Whether this process holds advisory locks.
@@ -95,19 +96,40 @@ fn main_locks(mode: u32, relations: &mut Vec<pg_sys::Oid>) {
     });
 }
 
+/// The tables that the process with this pid and slot has locked more strongly than writers do, and how.
+pub fn tables_locked_by(at: ProcNo, pid: i32) -> Vec<(pg_sys::Oid, i32)> {
+    let mut tables = Vec::new();
+    each_lock_of(at, |tag, held| {
+        if u32::from(tag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION {
+            let modes = (pg_sys::ShareUpdateExclusiveLock..=pg_sys::AccessExclusiveLock).rev();
+            let modes = modes.filter(|mode| held & 1 << mode != 0);
+            tables.extend(modes.map(|mode| (tag.locktag_field2.into(), mode.cast_signed())));
+        }
+    });
+    if proc::pid_of(at) == pid { tables } else { Vec::new() }
+}
+
 /// Runs `each` with the tag and the modes of every lock that this process holds in the main table.
-fn each_held_lock(mut each: impl FnMut(&pg_sys::LOCKTAG, i32)) {
+fn each_held_lock(each: impl FnMut(&pg_sys::LOCKTAG, i32)) {
+    each_lock_of(proc::my_procno(), each);
+}
+
+/// The same of the process in this slot. The server's own way to ask reads the whole table, however empty that is.
+fn each_lock_of(at: ProcNo, mut each: impl FnMut(&pg_sys::LOCKTAG, i32)) {
+    if proc::pid_of(at) == 0 {
+        return;
+    }
     let link = core::mem::offset_of!(pg_sys::PROCLOCK, procLink);
-    // SAFETY: our own lists of held locks, one per partition of the lock table, each guarded by
-    // its partition's LWLock; links are the `procLink` fields of PROCLOCKs.
+    // SAFETY: a slot that has a pid is within the process array. It has a list of held locks for each partition of the lock
+    // table, guarded by that partition's LWLock; links are the `procLink` fields of PROCLOCKs.
     unsafe {
-        let me = pg_sys::MyProc;
-        for partition in 0..(*me).myProcLocks.len() {
+        let process = (*pg_sys::ProcGlobal).allProcs.add(at as usize);
+        for partition in 0..(*process).myProcLocks.len() {
             let lock = &raw mut (*pg_sys::MainLWLockArray
                 .add(pg_sys::LOCK_MANAGER_LWLOCK_OFFSET as usize + partition))
             .lock;
             pg_sys::LWLockAcquire(lock, pg_sys::LWLockMode::LW_SHARED);
-            let head = compat::held_locks(me, partition);
+            let head = compat::held_locks(process, partition);
             let mut at = (*head).next;
             while !at.is_null() && at != head {
                 let held = &*at.byte_sub(link).cast::<pg_sys::PROCLOCK>();

@@ -3,7 +3,7 @@
 
 use super::dependents;
 use crate::pg::parse::{elements, tag};
-use crate::pg::{shmem, xact};
+use crate::pg::{compat, shmem, xact};
 use crate::rows;
 use core::sync::atomic::Ordering;
 use pgrx::pg_sys::{self, NodeTag, ObjectType, Oid};
@@ -109,12 +109,14 @@ pub(in crate::ddl) unsafe fn lock_shared(stmt: *const pg_sys::Node) {
                 for role in elements::<pg_sys::AccessPriv>(
                     (*stmt.cast::<pg_sys::GrantRoleStmt>()).granted_roles,
                 ) {
-                    if !(*role).priv_name.is_null() {
-                        lock(
-                            pg_sys::AuthIdRelationId,
-                            pg_sys::get_role_oid((*role).priv_name, true),
-                            0,
-                        );
+                    if (*role).priv_name.is_null() {
+                        continue;
+                    }
+                    // He would keep the first one of a list while he waits for the next.
+                    let (role, user) =
+                        (pg_sys::get_role_oid((*role).priv_name, true), pg_sys::GetUserId());
+                    if pg_sys::is_admin_of_role(user, role) || compat::may_rename_role(role, user) {
+                        lock(pg_sys::AuthIdRelationId, role, 0);
                     }
                 }
             }

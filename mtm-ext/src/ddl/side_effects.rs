@@ -126,6 +126,7 @@ pub(super) unsafe fn skips_statement(
             // The tables that it makes come as parts of it.
             tag((*pstmt).utilityStmt) == NodeTag::T_ImportForeignSchemaStmt
                 || capture::concerns_others(pstmt, query, false)
+                || copies_past_triggers((*pstmt).utilityStmt)
         };
     if writes && applying::execution() == Execution::Schema {
         refuse("what all nodes have");
@@ -143,6 +144,22 @@ pub(super) unsafe fn skips_statement(
         );
     }
     writes
+}
+
+/// # Safety
+/// A utility statement that is about to run.
+unsafe fn copies_past_triggers(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: read as what its tag says; the lock is the statement's own.
+    unsafe {
+        let copy = (tag(stmt) == NodeTag::T_CopyStmt).then(|| &*stmt.cast::<pg_sys::CopyStmt>());
+        copy.filter(|copy| copy.is_from).is_some_and(|copy| {
+            let (lock, none) = (pg_sys::RowExclusiveLock.cast_signed(), core::ptr::null_mut());
+            escapes_triggers(
+                pg_sys::RangeVarGetRelidExtended(copy.relation, lock, 0, None, none),
+                false,
+            )
+        })
+    }
 }
 
 /// A table is about to be emptied by a statement that was not skipped.

@@ -254,15 +254,18 @@ unsafe fn drop_flags(stmt: *mut pg_sys::DropStmt) -> Flags {
     flags
 }
 
-/// A permanent object that needs a temporary one is made here, and so are a table's rows.
+/// A permanent object that needs a temporary one is made here, and goes with that. Only a table stays, and has rows that
+/// other sessions may miss.
 unsafe fn keep_here(stmt: *mut pg_sys::Node) -> Option<Captured> {
     // SAFETY: a utility statement.
-    let what = unsafe { command_tag(stmt) };
-    report::notice(format!("{what} acts on this node only, because it needs a temporary object"));
-    // SAFETY: as above.
-    let makes_table =
-        matches!(unsafe { tag(stmt) }, NodeTag::T_CreateStmt | NodeTag::T_CreateTableAsStmt);
-    makes_table.then_some(Captured::Here)
+    let (what, tag) = unsafe { (command_tag(stmt), tag(stmt)) };
+    let text = format!("{what} acts on this node only, because it needs a temporary object");
+    if !matches!(tag, NodeTag::T_CreateStmt | NodeTag::T_CreateTableAsStmt) {
+        pgrx::debug1!("{text}");
+        return None;
+    }
+    report::notice(text);
+    Some(Captured::Here)
 }
 
 fn refuse_update() -> ! {

@@ -9,6 +9,7 @@
 
 use crate::health::{self, Cause};
 use crate::pg::conn::ConnError;
+use crate::pg::spi::Spi;
 use crate::pg::{proc, shmem, sqlrun, wal};
 use crate::requirements::SERVER;
 use crate::{durable, report};
@@ -20,7 +21,6 @@ use mtm_node::identity::{Claim, Identity, Place};
 use mtm_node::protocol::Protocol;
 use mtm_node::wire::Wire;
 use pgrx::PgSqlErrorCode;
-use pgrx::spi::Spi;
 
 /// What the two refusals say that a node must know when it gets them.
 const PUT_BACK: &str = "was put back to an older state";

@@ -1,6 +1,7 @@
 //! Whether clients are welcome on this node: what balancers ask, and how a node is emptied before it is
 //! stopped.
 
+use crate::pg::spi::Spi;
 use crate::pg::{shmem, sqlrun};
 use crate::{cluster, machine};
 use core::sync::atomic::Ordering;
@@ -46,7 +47,7 @@ fn drain(refuse: bool) -> i64 {
          AND application_name <> 'mtm_admin' \
          AND NOT (application_name IN ('mtm_check', 'mtm_dmq', 'mtm_receiver') \
                   AND EXISTS (SELECT FROM pg_roles WHERE oid = usesysid AND rolsuper))";
-    let count = sqlrun::as_own(|| sqlrun::with_own_names(|| Spi::get_one::<i64>(sessions)));
+    let count = sqlrun::as_own(|| Spi::get_one::<i64>(sessions));
     count.ok().flatten().unwrap_or(0)
 }
 

@@ -3,6 +3,7 @@
 
 use super::checking::continuous;
 use crate::pg::connecting::{Opening, Progress};
+use crate::pg::spi::Spi;
 use crate::pg::{proc, shmem, sqlrun};
 use crate::requirements::Problem as Shortfall;
 use crate::{cluster, config, guc, health, machine, report};
@@ -398,15 +399,13 @@ fn own_problems() -> Vec<Problem> {
 /// What has stood for too long.
 fn say_ages(say: &mut impl FnMut(Level, String, &str)) {
     let rows = sqlrun::as_own(|| {
-        sqlrun::with_own_names(|| {
-            Spi::connect(|client| {
-                let rows = client.select(AGES, Some(1), &[])?;
-                let row = rows.first();
-                let text = |i| row.get::<String>(i);
-                let undecided = row.get::<i64>(1)?.unwrap_or(0);
-                let texts = (2..=10).map(text).collect::<Result<Vec<_>, _>>()?;
-                Ok::<_, spi::Error>((undecided, texts))
-            })
+        Spi::connect(|client| {
+            let rows = client.select(AGES, Some(1), &[])?;
+            let row = rows.first();
+            let text = |i| row.get::<String>(i);
+            let undecided = row.get::<i64>(1)?.unwrap_or(0);
+            let texts = (2..=10).map(text).collect::<Result<Vec<_>, _>>()?;
+            Ok::<_, spi::Error>((undecided, texts))
         })
     });
     let Ok((undecided, texts)) = rows else { return };

@@ -10,6 +10,7 @@ use super::members::connect_to_server;
 use super::same_data;
 use crate::pg::bgworker::{self, Caught};
 use crate::pg::conn::{Conn, ConnError, Rows};
+use crate::pg::spi::Spi;
 use crate::pg::{sqlrun, xact};
 use crate::report;
 use crate::requirements::{self, Facts, Problem};
@@ -390,7 +391,7 @@ fn own_place() -> Option<(String, String, i32, String)> {
         let text = |i| row.get::<String>(i);
         Ok::<_, spi::Error>((text(1)?, text(2)?, row.get::<i32>(3)?, text(4)?))
     };
-    let row = sqlrun::with_own_names(|| Spi::connect(read));
+    let row = Spi::connect(read);
     let (server, database, major, encoding) = row.ok()?;
     Some((server?, database?, major?, encoding?))
 }

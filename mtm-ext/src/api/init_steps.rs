@@ -2,7 +2,8 @@
 
 use super::{require_preload, require_superuser};
 use crate::health::{self, Cause};
-use crate::pg::{proc, shmem, sqlrun};
+use crate::pg::spi::Spi;
+use crate::pg::{proc, shmem};
 use crate::report;
 use crate::transaction::{log_messages, prepared};
 use crate::{cluster, config, ddl, machine, sequences};
@@ -176,7 +177,7 @@ fn perhaps_acknowledged() -> Vec<String> {
 fn refuse_unknown() {
     const ALL: &str = "SELECT pg_catalog.string_agg(gid, ', ') FROM pg_catalog.pg_prepared_xacts \
          WHERE database = pg_catalog.current_database() AND pg_catalog.starts_with(gid, 'MTM-')";
-    let all = sqlrun::with_own_names(|| Spi::get_one::<String>(ALL));
+    let all = Spi::get_one::<String>(ALL);
     if let Some(gids) = all.unwrap_or_else(|error| pgrx::error!("{error}")) {
         report::error(
             PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
@@ -192,13 +193,8 @@ fn refuse_holders(end: &[String]) {
     let is_copy = check_io(config::copied()).is_some();
     // What a crash has left of this node's own commits only other nodes would end.
     let own = shmem::header().me().map(|me| format!("MTM-{me}-"));
-    let ask = || {
-        Spi::get_one_with_args::<String>(
-            HOLDERS,
-            &[is_copy.into(), own.into(), end.to_vec().into()],
-        )
-    };
-    let holders = sqlrun::with_own_names(ask);
+    let args = [is_copy.into(), own.into(), end.to_vec().into()];
+    let holders = Spi::get_one_with_args::<String>(HOLDERS, &args);
     if let Some(gids) = holders.unwrap_or_else(|error| pgrx::error!("{error}")) {
         report::error(
             PgSqlErrorCode::ERRCODE_OBJECT_IN_USE,
@@ -211,7 +207,7 @@ fn refuse_holders(end: &[String]) {
 }
 
 fn run_plain(sql: &str) {
-    sqlrun::with_own_names(|| Spi::run(sql)).unwrap_or_else(|error| pgrx::error!("{sql}: {error}"));
+    Spi::run(sql).unwrap_or_else(|error| pgrx::error!("{sql}: {error}"));
 }
 
 /// Takes this node out of a cluster that could not be completed, or that goes on without it.
@@ -244,7 +240,7 @@ fn unconfigure_node() {
     sequences::restore_all();
     ddl::restore_identities();
     run_plain(FREE_LOG);
-    let left = sqlrun::with_own_names(|| Spi::get_one::<i64>(GIVE_UP));
+    let left = Spi::get_one::<i64>(GIVE_UP);
     let left = left.unwrap_or_else(|error| pgrx::error!("{error}"));
     if left.is_some_and(|left| left > 0) {
         report::warning(

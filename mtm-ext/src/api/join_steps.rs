@@ -1,6 +1,7 @@
 //! The steps of `mtm.join_node` on the new node, which is a copy of another one until the last.
 
 use super::members::{self, check_io, refuse};
+use crate::pg::spi::Spi;
 use crate::pg::{pipe, shmem, sqlrun, wal, xact};
 use crate::sequences;
 use crate::transaction::prepared;
@@ -129,7 +130,7 @@ fn drop_subscriptions() {
          EXECUTE pg_catalog.format('ALTER SUBSCRIPTION %I SET (slot_name = NONE)', name); \
          EXECUTE pg_catalog.format('DROP SUBSCRIPTION %I', name); \
          END LOOP; END $$";
-    sqlrun::with_own_names(|| Spi::run(DROP)).expect("only this server's own");
+    Spi::run(DROP).expect("only this server's own");
 }
 
 /// From here on this server is a node: `record` is what it knows of generations.

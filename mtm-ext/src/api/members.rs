@@ -177,7 +177,7 @@ pub fn connect_to_server(conninfo: &str, extra: &[(&str, &str)]) -> Result<Conn,
     keywords.extend_from_slice(extra);
     let mut conn = Conn::connect(conninfo, &keywords, guc::connect_timeout())?;
     if extra.is_empty() {
-        conn.query("SET client_min_messages = error; SET search_path = pg_catalog", &[])?;
+        conn.query("SET client_min_messages = error; SET search_path = pg_catalog, pg_temp", &[])?;
     }
     Ok(conn)
 }

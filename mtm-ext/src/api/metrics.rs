@@ -2,6 +2,7 @@
 
 use super::checking::continuous;
 use crate::counters::{CLASSES_MS, ENDS, PHASES};
+use crate::pg::spi::Spi;
 use crate::pg::{shmem, sqlrun};
 use crate::{cluster, machine};
 use core::sync::atomic::Ordering;
@@ -114,5 +115,5 @@ fn from_views() -> Vec<Metric> {
             Ok::<_, spi::Error>(rows.filter_map(metric).collect())
         })
     };
-    sqlrun::as_own(|| sqlrun::with_own_names(read)).unwrap_or_default()
+    sqlrun::as_own(read).unwrap_or_default()
 }

@@ -3,8 +3,8 @@
 use super::{require_preload, require_superuser};
 use crate::pg::conn::{Conn, ConnError, Rows};
 use crate::pg::{proc, shmem};
+use crate::sequences;
 use crate::{config, report};
-use crate::{guc, sequences};
 use mtm_core::{NodeId, NodeSet};
 use mtm_node::protocol::Protocol;
 use pgrx::prelude::*;
@@ -150,10 +150,7 @@ pub fn level(conns: &mut [&mut Conn]) -> Result<(), (usize, ConnError)> {
 /// Everybody goes in the order of numbers, so that two of these do not wait for each other.
 fn connect_each(nodes: NodeSet) -> Result<Conns, Failure> {
     let connect = |node: NodeId| {
-        let keywords = [("application_name", crate::cluster::ADMIN), ("client_encoding", "UTF8")];
-        let conn = Conn::connect(&shmem::conninfo(node), &keywords, guc::connect_timeout());
-        let conn = conn
-            .and_then(|mut conn| conn.query(crate::pg::conn::REQUIRE_EXTENSION, &[]).map(|_| conn));
+        let conn = super::members::connect(&shmem::conninfo(node));
         conn.map(|conn| (node, conn)).map_err(|error| (node, error))
     };
     nodes.iter().map(connect).collect()

@@ -6,14 +6,15 @@
 use super::join_node::{self, await_recovery, check_new};
 use super::members::{self, Member, check_io, refuse};
 use crate::config::{self, Config};
-use crate::pg::{bgworker, proc, shmem, sqlrun, wal};
+use crate::pg::spi::Spi;
+use crate::pg::{bgworker, proc, shmem, wal};
 use crate::{cluster, durable, machine, report};
 use core::panic::AssertUnwindSafe;
 use core::sync::atomic::Ordering;
 use mtm_core::{Lsn, MAX_NODES, NodeId};
 use mtm_node::restart::Prepared;
 use pgrx::prelude::*;
-use pgrx::spi::{Spi, SpiClient, SpiHeapTupleData};
+use pgrx::spi::{SpiClient, SpiHeapTupleData};
 
 /// What a standby asks its node.
 pub const ASK: &str =
@@ -81,7 +82,7 @@ fn take_over_own(node_id: i32) {
         let text = |row: &SpiHeapTupleData<'_>, i| row.get::<String>(i).ok().flatten();
         rows.map(|row| (text(&row, 1), text(&row, 2))).collect::<Vec<_>>()
     };
-    let prepared = sqlrun::with_own_names(|| Spi::connect(read));
+    let prepared = Spi::connect(read);
     let prepared = Prepared {
         gids: prepared.iter().filter_map(|(gid, _)| gid.as_deref()?.parse().ok()).collect(),
         local: prepared.iter().filter_map(|(_, local)| local.as_deref()?.parse().ok()).collect(),

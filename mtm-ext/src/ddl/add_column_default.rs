@@ -7,13 +7,13 @@ use super::effects::Effects;
 use super::{capture, captured, context, emit, temporary_dependencies};
 use crate::pg::catalog::has_value;
 use crate::pg::parse::{bytes, c_text, elements, literal, tag};
+use crate::pg::spi::Spi;
 use crate::pg::{compat, rights, session};
 use crate::report;
 use crate::rows::{self, function_rights};
 use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
 use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, AlterTableType, NodeTag};
-use pgrx::spi::Spi;
 use pgrx::{PgSqlErrorCode, ereport};
 use std::ffi::c_void;
 

@@ -4,13 +4,14 @@
 use super::effects::Effect;
 use super::{context, emit, mark_replicable};
 use crate::pg::parse::{oids, tag};
-use crate::pg::{shmem, sqlrun};
+use crate::pg::shmem;
+use crate::pg::spi::Spi;
 use crate::transaction::{other_databases, writes_past_cluster};
 use core::sync::atomic::Ordering;
 use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
 use pgrx::datum::DatumWithOid;
 use pgrx::pg_sys::{self, NodeTag};
-use pgrx::spi::{self, Spi};
+use pgrx::spi;
 use std::cell::RefCell;
 
 const REVOKED: &str = "SELECT DISTINCT format('REVOKE ALL ON %s FROM %I CASCADE', object, rolname)
@@ -115,13 +116,10 @@ fn ask(
     new: Option<pg_sys::Oid>,
 ) -> Result<Vec<String>, spi::Error> {
     let replicated = pg_sys::Oid::from(shmem::header().database.load(Ordering::Relaxed));
-    let own_names = || {
-        Spi::connect(|client| {
-            let mut parameters = vec![replicated.into(), roles.into()];
-            parameters.extend(new.map(DatumWithOid::from));
-            let rows = client.select(query, None, &parameters)?;
-            rows.map(|row| row.get::<String>(1).map(Option::unwrap_or_default)).collect()
-        })
-    };
-    sqlrun::with_own_names(own_names)
+    Spi::connect(|client| {
+        let mut parameters = vec![replicated.into(), roles.into()];
+        parameters.extend(new.map(DatumWithOid::from));
+        let rows = client.select(query, None, &parameters)?;
+        rows.map(|row| row.get::<String>(1).map(Option::unwrap_or_default)).collect()
+    })
 }

@@ -7,12 +7,13 @@
 use super::effects::Effects;
 use crate::pg::conn::ConnError;
 use crate::pg::parse::tag;
-use crate::pg::{compat, shmem, sqlrun};
+use crate::pg::spi::Spi;
+use crate::pg::{compat, shmem};
 use crate::report;
 use crate::transaction::peer_sessions;
 use mtm_core::NodeId;
 use pgrx::pg_sys::{self, NodeTag, Oid};
-use pgrx::spi::{self, Spi};
+use pgrx::spi;
 use pgrx::{PgSqlErrorCode, ereport};
 
 /// After a statement on its origin.
@@ -32,7 +33,7 @@ pub(super) unsafe fn check(stmt: *const pg_sys::Node, effects: &Effects) {
         }
     }
     let Some(table) = effects.new_table() else { return };
-    if let Some(name) = sqlrun::with_own_names(|| names_objects(table)) {
+    if let Some(name) = names_objects(table) {
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
             format!("cannot distribute rows among hash partitions by values of type {name}"),
@@ -40,7 +41,7 @@ pub(super) unsafe fn check(stmt: *const pg_sys::Node, effects: &Effects) {
             "Partition by the object's name, or by list.",
         );
     }
-    for (name, numbers, ours) in sqlrun::with_own_names(|| types(table)) {
+    for (name, numbers, ours) in types(table) {
         let nodes = if ours { shmem::other_members() } else { shmem::header().peers_set() };
         for node in nodes {
             match ask(node, &name) {

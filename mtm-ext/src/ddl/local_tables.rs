@@ -422,6 +422,7 @@ unsafe fn refuse_unequal(table: pg_sys::Oid, kind: u8) {
 }
 
 /// Keeps the rows of a table on each node, on all nodes.
+#[allow(clippy::disallowed_types, reason = "the user's statement: event triggers have his path")]
 pub(crate) fn make_local(relation: pg_sys::Oid) {
     let name = catalog::qualified_name(relation);
     let name = String::from_utf8_lossy(&name);

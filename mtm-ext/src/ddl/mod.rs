@@ -120,7 +120,7 @@ pub(crate) use utility_hook::init;
 
 /// As [`identify_rows`] for all tables of the database. Returns the names of those that needed it.
 pub(crate) fn identify_all_rows() -> Vec<String> {
-    let tables = pgrx::Spi::connect(|client| {
+    let tables = crate::pg::spi::Spi::connect(|client| {
         let rows = client.select(TABLES, None, &[])?;
         rows.map(|row| Ok((row.get::<pgrx::pg_sys::Oid>(1)?, row.get::<String>(2)?)))
             .collect::<Result<Vec<_>, pgrx::spi::Error>>()

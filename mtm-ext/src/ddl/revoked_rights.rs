@@ -7,6 +7,7 @@
 //! transaction: nobody else sees them, and they do not last.
 
 use super::{applying, context, message};
+use crate::pg::spi::Spi;
 use crate::pg::{catalog, compat, rights, session, sqlrun};
 use crate::rows::function_rights;
 use crate::sequences::Superuser;
@@ -14,7 +15,7 @@ use mtm_logrep::rights::Right;
 use mtm_node::protocol::Protocol;
 use pgrx::datum::DatumWithOid;
 use pgrx::pg_sys::{self, Oid};
-use pgrx::spi::{self, Spi};
+use pgrx::spi;
 use pgrx::{PgSqlErrorCode, ereport};
 use std::cell::RefCell;
 

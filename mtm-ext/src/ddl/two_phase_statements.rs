@@ -2,6 +2,7 @@
 
 use crate::pg::callbacks::callbacks;
 use crate::pg::parse::tag;
+use crate::pg::spi::Spi;
 use crate::pg::{sqlrun, xact};
 use mtm_core::Gid;
 use mtm_node::user::{Name, User};
@@ -118,6 +119,6 @@ fn may_end(user: &User) -> bool {
         });
         may = found.unwrap_or(false);
     };
-    sqlrun::with_own_names(|| sqlrun::with_snapshot(ask));
+    sqlrun::with_snapshot(ask);
     may
 }

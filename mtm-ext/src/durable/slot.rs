@@ -3,10 +3,10 @@
 //! It is a physical slot that nobody streams from. It stands at the start of the last checkpoint
 //! or before: it moves only after the checkpoint's file is durable.
 
+use crate::pg::spi::Spi;
 use crate::pg::{sqlrun, walscan};
 use crate::report;
 use mtm_core::Lsn;
-use pgrx::spi::Spi;
 
 /// Its name.
 const NAME: &str = "mtm_self";

@@ -1,6 +1,7 @@
 //! What a restarting node finds.
 
 use super::{Error, checkpoint};
+use crate::pg::spi::Spi;
 use crate::pg::sqlrun;
 use crate::pg::walscan::{self, Item};
 use crate::pg::xact::{self, XidStatus};
@@ -13,7 +14,6 @@ use mtm_logrep::journal::Entry;
 use mtm_logrep::kept::Kept;
 use mtm_node::restart::{Findings, FoundUser, Prepared, Restart, Word};
 use mtm_node::{Below, Checkpoint, Found};
-use pgrx::spi::Spi;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What to feed to the machine before `ScanComplete`.

@@ -3,9 +3,9 @@
 //! The server leaves the values of a row out of its errors for roles that may not read the table. The other node
 //! applies rows as the table's owner, who may, and so the client's own node has to look.
 
+use crate::pg::spi::Spi;
 use crate::pg::sqlrun;
 use mtm_node::message::MAX_TEXT;
-use pgrx::Spi;
 
 /// Whether this role may read all rows of the tables that the transaction has written, and, if so asked, of those in
 /// which it has locked rows: the lock of a row without a key travels with all its values.
@@ -35,8 +35,7 @@ fn may_read(also_locked: bool) -> bool {
     let ask = || Spi::get_one_with_args::<bool>(READS, &[also_locked.into()]);
     let mut answer = false;
     sqlrun::with_snapshot(|| {
-        answer = sqlrun::is_superuser()
-            || sqlrun::as_own(|| sqlrun::with_own_names(ask)).ok().flatten().unwrap_or(false);
+        answer = sqlrun::is_superuser() || sqlrun::as_own(ask).ok().flatten().unwrap_or(false);
     });
     answer
 }

@@ -28,6 +28,7 @@ pub mod rights;
 pub mod segment;
 pub mod session;
 pub mod shmem;
+pub mod spi;
 pub mod sqlrun;
 pub mod sys;
 pub mod timeouts;

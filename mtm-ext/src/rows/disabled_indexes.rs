@@ -5,11 +5,12 @@
 
 use super::target;
 use crate::pg::parse::oids;
+use crate::pg::spi::Spi;
 use crate::pg::{sqlrun, xact};
 use crate::transaction::statement_hooks;
 use core::cell::Cell;
 use pgrx::pg_sys::{self, IndexStateFlagsAction, Oid};
-use pgrx::spi::{self, Spi};
+use pgrx::spi;
 
 /// Indexes of a table that may call functions of users, but not those that rows are found by.
 const CALLING: &str = "SELECT indexrelid FROM pg_catalog.pg_index AS i \

@@ -9,13 +9,13 @@
 
 use crate::ddl::publications;
 use crate::pg::parse::look_up;
+use crate::pg::spi::Spi;
 use crate::pg::{catalog, compat, parse};
 use crate::sequences::Superuser;
 use core::cell::Cell;
 use core::ffi::CStr;
 use pgrx::datum::DatumWithOid;
 use pgrx::pg_sys::{self, NodeTag};
-use pgrx::spi::Spi;
 
 use super::types;
 

@@ -4,11 +4,12 @@
 use super::{definition, ereport_spi, last_value};
 use crate::pg::parse::c_text;
 use crate::pg::shmem::health::Values;
+use crate::pg::spi::Spi;
 use crate::rows::query_as_owner::{self, Question};
 use mtm_core::NodeId;
 use mtm_core::sequence::{Definition, Share};
 use pgrx::pg_sys;
-use pgrx::spi::{Result, Spi};
+use pgrx::spi::Result;
 
 /// Each sequence with the tables and columns that it fills: its own column, and those of which it is
 /// the default. Partitions stand for themselves, as some may be on other servers. Anybody may name a sequence in a

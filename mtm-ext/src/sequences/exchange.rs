@@ -8,6 +8,7 @@ use super::{
 use crate::ddl::{known_from_library, makes_no_table};
 use crate::pg::catalog::{self, Known, names, qualified_name};
 use crate::pg::conn::ConnError;
+use crate::pg::spi::Spi;
 use crate::pg::{compat, parse, shmem};
 use crate::report;
 use crate::transaction::peer_sessions;
@@ -17,7 +18,6 @@ use mtm_core::NodeId;
 use mtm_core::sequence::{Definition, Position};
 use mtm_logrep::ddl::Message;
 use mtm_node::told::Blocks;
-use pgrx::spi::Spi;
 use pgrx::{PgSqlErrorCode, ereport, pg_sys};
 use std::collections::BTreeMap;
 

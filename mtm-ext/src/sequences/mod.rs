@@ -13,6 +13,7 @@ mod exchange;
 mod last_value;
 mod pg_dump;
 
+use crate::pg::spi::Spi;
 pub(crate) use catalog_view::init;
 pub(crate) use exchange::{
     announce_used, apply_floor, before_alter, continue_behind, floors, identity_changes,
@@ -32,7 +33,6 @@ use mtm_logrep::ddl::Message;
 use mtm_node::protocol::Protocol;
 use pgrx::datum::DatumWithOid;
 use pgrx::pg_sys;
-use pgrx::spi::Spi;
 use pgrx::{PgSqlErrorCode, ereport};
 
 #[pgrx::pg_guard]
@@ -479,7 +479,12 @@ fn alter(relid: pg_sys::Oid, to: &Definition, at: Option<Position>) {
     unsafe {
         let raw = parse::parse_one(&text).expect("one statement");
         let pstate = pg_sys::make_parsestate(core::ptr::null_mut());
-        unnoted(|| AlterSequence(pstate, (*raw).stmt.cast()));
+        let mut altered = pg_sys::InvalidOid;
+        unnoted(|| altered = AlterSequence(pstate, (*raw).stmt.cast()).objectId);
+        if altered != relid {
+            let code = PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE;
+            ereport!(ERROR, code, "the schema of a sequence was renamed meanwhile");
+        }
         pg_sys::free_parsestate(pstate);
         pg_sys::CommandCounterIncrement();
     }

@@ -9,6 +9,7 @@
 
 use crate::pg::bgworker::{self, Caught};
 use crate::pg::parse::elements;
+use crate::pg::spi::Spi;
 use crate::pg::{compat, next_hook, sqlrun};
 use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int, c_void};
@@ -215,15 +216,12 @@ fn wrappers() -> Vec<String> {
                  JOIN pg_catalog.pg_proc p ON p.oid = w.fdwhandler WHERE p.probin IS NOT NULL";
     sqlrun::as_own(|| {
         sqlrun::with_snapshot(|| {
-            let mut read = || {
-                pgrx::Spi::connect(|client| {
-                    for row in client.select(query, None, &[])? {
-                        names.extend(row.get::<String>(1)?.map(|path| stem(&path)));
-                    }
-                    Ok::<_, pgrx::spi::Error>(())
-                })
-            };
-            let found = sqlrun::with_own_names(&mut read);
+            let found = Spi::connect(|client| {
+                for row in client.select(query, None, &[])? {
+                    names.extend(row.get::<String>(1)?.map(|path| stem(&path)));
+                }
+                Ok::<_, pgrx::spi::Error>(())
+            });
             if let Err(error) = found {
                 pgrx::error!("could not read the foreign-data wrappers: {error}");
             }

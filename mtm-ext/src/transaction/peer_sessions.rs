@@ -7,7 +7,7 @@ use crate::pg::conn::{Conn, ConnError};
 use crate::pg::{session, shmem};
 use mtm_core::NodeId;
 
-const PREPARE: &str = "SET search_path = ''; SET lock_timeout = '10s'; \
+const PREPARE: &str = "SET search_path = pg_catalog, pg_temp; SET lock_timeout = '10s'; \
      SET client_connection_check_interval = '500ms'";
 
 const LEAVE_LAST: [&str; 2] = [

@@ -1,6 +1,8 @@
 //! Prepared transactions.
 
 use super::{commit_record, notify, prepare_reservation};
+use crate::pg::spi::Spi;
+use crate::pg::sqlrun;
 use crate::pg::{sys, walwake, xact};
 use crate::rows::function_timeout;
 use mtm_core::Gid;
@@ -222,12 +224,7 @@ pub fn finish_and_tell(gid: impl Into<Vec<u8>>, commit: bool, notifications: &No
 
 /// COMMIT PREPARED within the running transaction, whatever becomes of that; `false` if none of this name is prepared.
 pub fn commit_now(gid: &str) -> bool {
-    const QUERY: &str = "SELECT pg_catalog.count(*) > 0 FROM pg_catalog.pg_prepared_xacts \
-         WHERE gid = $1 AND database = pg_catalog.current_database()";
-    let found = crate::pg::sqlrun::with_own_names(|| {
-        pgrx::Spi::get_one_with_args::<bool>(QUERY, &[gid.into()])
-    });
-    let is_there = found.unwrap_or_else(|error| pgrx::error!("{error}")) == Some(true);
+    let is_there = finds(NAMED, gid);
     if is_there {
         let gid = CString::new(gid).expect("a gid has no zero byte");
         // SAFETY: inside a transaction of a superuser; it touches nothing of that one.
@@ -238,23 +235,22 @@ pub fn commit_now(gid: &str) -> bool {
 
 /// Whether a transaction of this name is prepared in this database.
 pub fn is_there(gid: &str) -> bool {
-    const QUERY: &str = "SELECT 1 FROM pg_catalog.pg_prepared_xacts \
-         WHERE gid = $1 AND database = pg_catalog.current_database()";
-    finds(QUERY, gid)
+    sqlrun::in_transaction(|| finds(NAMED, gid))
 }
 
 /// Whether the transaction with this number is prepared.
 pub fn is_prepared(local: u32) -> bool {
     const QUERY: &str = "SELECT 1 FROM pg_catalog.pg_prepared_xacts \
          WHERE transaction = $1::pg_catalog.text::pg_catalog.xid";
-    finds(QUERY, &local.to_string())
+    sqlrun::in_transaction(|| finds(QUERY, &local.to_string()))
 }
 
+const NAMED: &str = "SELECT 1 FROM pg_catalog.pg_prepared_xacts \
+     WHERE gid = $1 AND database = pg_catalog.current_database()";
+
 fn finds(query: &str, argument: &str) -> bool {
-    crate::pg::sqlrun::in_transaction(|| {
-        pgrx::spi::Spi::connect(|client| {
-            !client.select(query, Some(1), &[argument.into()]).expect("a plain query").is_empty()
-        })
+    Spi::connect(|client| {
+        !client.select(query, Some(1), &[argument.into()]).expect("a plain query").is_empty()
     })
 }
 

@@ -3,12 +3,12 @@
 //!
 //! Every node does this by itself, so also one that was away when another was dropped.
 
+use crate::pg::spi::Spi;
 use crate::pg::{bgworker, shmem, sqlrun, walscan};
 use crate::transaction::prepared;
 use crate::{config, machine};
 use core::cell::Cell;
 use mtm_core::{GenNum, NodeId, NodeSet};
-use pgrx::spi::Spi;
 use std::io;
 
 /// One of so many looks is for what was left behind.

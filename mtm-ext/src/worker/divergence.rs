@@ -15,12 +15,12 @@ use crate::api::checking::tables::literal;
 use crate::health::{self, Cause, Suspect};
 use crate::pg::conn::{Conn, ConnError};
 use crate::pg::shmem::health::Values;
+use crate::pg::spi::Spi;
 use crate::pg::{bgworker, proc, shmem, sqlrun};
 use crate::rows::{self, Suspicious};
 use crate::{cluster, durable, machine};
 use mtm_core::{GenNum, NodeId, NodeSet};
 use mtm_generations::StatusInGeneration;
-use pgrx::spi::Spi;
 use std::collections::BTreeSet;
 
 /// Refusals of different transactions for one row before anybody is asked.

@@ -7,10 +7,10 @@
 use super::{configuration, divergence, retention, smart_shutdown, spill};
 use crate::guc;
 use crate::health::{self, Cause, Refusals, others_suffice};
+use crate::pg::spi::Spi;
 use crate::pg::{bgworker, proc, shmem, sqlrun, xact};
 use core::sync::atomic::Ordering;
 use mtm_core::{Instant, NodeId};
-use pgrx::spi::Spi;
 
 /// So many without anything prepared in between, over [`ROW_US`], need no other evidence.
 const ROW: u32 = 5;

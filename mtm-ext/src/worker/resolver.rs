@@ -3,13 +3,13 @@
 
 use super::{catalog_locks, conflict, finish_prepared, open_transactions, proxy_watch, replayers};
 use crate::pg::shmem;
+use crate::pg::spi::Spi;
 use crate::pg::{bgworker, lockwait, pipe, proc, sqlrun, xact};
 use crate::{machine, user_two_phase};
 use core::sync::atomic::Ordering;
 use mtm_core::{Gid, Instant};
 use mtm_node::{Effect, Input};
 use mtm_paxos::commit::Decree;
-use pgrx::spi::Spi;
 use std::collections::BTreeMap;
 
 /// How often to look whether recovery waits for a lock, while there is recovery.

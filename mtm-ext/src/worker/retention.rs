@@ -5,10 +5,10 @@
 //! a node that is receiving, or one that is just joining, is never cut off. The slot `mtm_self`, which keeps what this node's
 //! own restart reads, has no limit: it moves every few seconds.
 
+use crate::pg::spi::Spi;
 use crate::pg::{proc, shmem, sqlrun};
 use crate::{cluster, guc, health, machine, report};
 use mtm_core::{Instant, NodeId, NodeSet};
-use pgrx::spi::Spi;
 use std::collections::BTreeMap;
 
 /// How often to look.

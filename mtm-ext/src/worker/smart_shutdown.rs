@@ -5,8 +5,8 @@
 //! months. So they are ended when nobody else is left. Until then the node is a member and serves its clients.
 
 use crate::pg::conn::MARK;
+use crate::pg::spi::Spi;
 use crate::pg::sqlrun;
-use pgrx::spi::Spi;
 
 /// The line of `postmaster.pid` that says what the server is doing, as `pg_ctl` reads it.
 const STATUS_LINE: usize = 7;

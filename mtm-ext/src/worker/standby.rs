@@ -7,11 +7,11 @@ use crate::api::standby::ASK;
 use crate::config::{self, Config};
 use crate::pg::bgworker;
 use crate::pg::conn::{Conn, ConnError};
+use crate::pg::spi::Spi;
 use crate::pg::{proc, sqlrun};
 use crate::{cluster, durable, hex, identity};
 use mtm_core::Lsn;
 use mtm_node::standby::Offer;
-use pgrx::spi::Spi;
 
 /// Between two questions.
 const ASK_US: u64 = 1_000_000;

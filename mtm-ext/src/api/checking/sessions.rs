@@ -8,7 +8,7 @@ use pgrx::PgSqlErrorCode;
 
 /// What is to be set on other nodes. A schema change may wait for us on one node while we wait for it on
 /// another: then it goes first, and we begin anew. The server there notices when we are gone.
-const SETTINGS: &str = "SET client_min_messages = error; SET search_path = pg_catalog; \
+const SETTINGS: &str = "SET client_min_messages = error; SET search_path = pg_catalog, pg_temp; \
      SET lock_timeout = '500ms'; SET statement_timeout = 0; SET idle_session_timeout = 0; \
      SET idle_in_transaction_session_timeout = 0; SET client_connection_check_interval = '1s'; \
      SET DateStyle = ISO, YMD; SET IntervalStyle = postgres; SET TimeZone = 'UTC'; \

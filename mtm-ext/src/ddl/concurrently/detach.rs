@@ -12,11 +12,11 @@ use super::{Peers, UnderWay, queried_oids, replicate};
 use crate::ddl::generated_names;
 use crate::ddl::permission_checks::{Right, locked};
 use crate::pg::parse::{elements, oids, tag};
+use crate::pg::spi::Spi;
 use crate::pg::{catalog, compat, proc, sqlrun};
 use crate::{report, sequences};
 use mtm_logrep::ddl::Statement;
 use pgrx::pg_sys::{self, AlterTableType, NodeTag};
-use pgrx::spi::Spi;
 use pgrx::{PgSqlErrorCode, ereport};
 use std::ffi::{c_char, c_int};
 

@@ -20,6 +20,7 @@ mod detach;
 mod peers;
 mod steps;
 
+use crate::pg::spi::Spi;
 pub(super) use apply::{apply, create_unused};
 pub(crate) use steps::perform;
 
@@ -34,7 +35,7 @@ use mtm_node::protocol::Protocol;
 use peers::Peers;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag};
-use pgrx::spi::{self, Spi};
+use pgrx::spi;
 use std::cell::RefCell;
 
 thread_local! {
@@ -257,7 +258,7 @@ pub(super) fn queried_oids(query: &str) -> Vec<pg_sys::Oid> {
             rows.map(|row| row.get::<pg_sys::Oid>(1)).collect::<Result<Vec<_>, spi::Error>>()
         });
     };
-    sqlrun::with_own_names(|| sqlrun::with_snapshot(ask));
+    sqlrun::with_snapshot(ask);
     let found = found.unwrap_or_else(|error| pgrx::error!("indexes of the database: {error}"));
     found.into_iter().flatten().collect()
 }

@@ -2,10 +2,11 @@
 
 use super::dependents::{self, Object};
 use crate::pg::parse::{bytes, elements, look_up, oids, tag};
+use crate::pg::spi::Spi;
 use crate::pg::{catalog, compat, sqlrun, sys};
 use core::ffi::c_char;
 use pgrx::pg_sys::{self, AlterTableType, ConstrType, NodeTag, ObjectType, Oid};
-use pgrx::spi::{self, Spi};
+use pgrx::spi;
 
 /// The lock that lets nobody else in.
 const ALL: i32 = pg_sys::AccessExclusiveLock.cast_signed();

@@ -4,11 +4,12 @@
 //! parent: who stores a child takes KEY SHARE on its parent, and that waits for whoever deletes it,
 //! or lets the deletion wait. So one of the two transactions sees what the other did.
 
+use crate::pg::rights;
+use crate::pg::spi::Spi;
 use std::ffi::{CStr, CString};
 
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
-use pgrx::spi::Spi;
 
 use super::by_query::{Column, Condition, Plans, Question, table_name};
 use super::parent::Parents;

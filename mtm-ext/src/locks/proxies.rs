@@ -49,6 +49,13 @@ pub fn all() -> Vec<Seen> {
     shmem::row_locks(|locks| locks.proxies().map(seen).collect())
 }
 
+/// Whether one of them has this table or sequence.
+pub fn have(table: pg_sys::Oid) -> bool {
+    all()
+        .iter()
+        .any(|one| xact::tables_locked_by(one.at, one.pid).iter().any(|(had, _)| *had == table))
+}
+
 /// The pids of those proxies that the process in this slot does not wait for. Lockers of one node are put in order there.
 pub fn passed_by(waiter: ProcNo, all: &[Seen]) -> Vec<i32> {
     let origin = |one: &Seen| one.proxy.locker.ticket.node;

@@ -6,6 +6,7 @@ use super::{
     last_value, lock, recorded, set, share, shares_cycle,
 };
 use crate::ddl::{known_from_library, makes_no_table};
+use crate::locks::proxies;
 use crate::pg::catalog::{self, Known, names, qualified_name};
 use crate::pg::conn::ConnError;
 use crate::pg::spi::Spi;
@@ -139,11 +140,11 @@ pub(crate) fn pass(schema: &[u8], name: &[u8], last: i64) {
     let relid = super::find(schema, name);
     let own = definition(relid);
     // Who has locked it, to change the nodes' shares, takes it behind the values of all nodes, and waits for this
-    // transaction on the node where it has drawn some.
+    // transaction on the node where it has drawn some. A proxy lets this process pass.
     // SAFETY: a lock of this transaction, or none.
     let is_free =
         || unsafe { pg_sys::ConditionalLockRelationOid(relid, pg_sys::RowExclusiveLock as i32) };
-    if share().is_some() && !own.cycle && is_free() {
+    if share().is_some() && !own.cycle && (is_free() || proxies::have(relid)) {
         last_value::advance(relid, |at| own.passing(at, last));
     }
 }

@@ -20,6 +20,9 @@ checks!("table_locks":
     who_has_waited_finds_the_new_definition,
     who_is_waited_for_goes_first_in_a_circle,
     statements_wait_at_parents_and_views,
+    a_view_is_locked_with_its_tables,
+    partitions_lock_both_ends_of_foreign_keys,
+    a_sequence_is_changed_between_its_users,
     timeouts_leave_earlier_locks,
     nobody_waits_for_who_may_not_change,
     locks_end_with_their_node_or_proxy,
@@ -267,6 +270,57 @@ fn statements_wait_at_parents_and_views(a: &Arena) -> Result<()> {
         ensure!(got == expected, "after {change}: {got}");
     }
     Ok(())
+}
+
+fn a_view_is_locked_with_its_tables(a: &Arena) -> Result<()> {
+    table(a, "tl_below")?;
+    a.run(
+        1,
+        "CREATE TABLE tl_heir (PRIMARY KEY (id)) INHERITS (tl_below);
+         CREATE VIEW tl_inner AS TABLE tl_below; CREATE VIEW tl_outer AS TABLE tl_inner",
+    )?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    for name in ["tl_inner", "tl_below", "tl_heir"] {
+        one.run("BEGIN; LOCK tl_outer IN SHARE MODE")?;
+        while_waits(a, 2, &two, &format!("DELETE FROM {name} WHERE false"), || commit(&one))??;
+    }
+    Ok(())
+}
+
+fn partitions_lock_both_ends_of_foreign_keys(a: &Arena) -> Result<()> {
+    table(a, "tl_referred")?;
+    a.run(
+        1,
+        "CREATE TABLE tl_refers(id int PRIMARY KEY REFERENCES tl_referred) PARTITION BY LIST (id);
+         CREATE TABLE tl_joins(id int PRIMARY KEY); INSERT INTO tl_joins VALUES (1)",
+    )?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    let attach = "ALTER TABLE tl_refers ATTACH PARTITION tl_joins FOR VALUES IN (1)";
+    let delete = "DELETE FROM tl_referred WHERE id = 1";
+    one.run(&format!("BEGIN; {attach}"))?;
+    let second = while_waits(a, 2, &two, delete, || commit(&one))?;
+    ensure!(second.as_ref().is_err_and(|error| error.state == "23503"), "{second:?}");
+    a.run(1, "ALTER TABLE tl_refers DETACH PARTITION tl_joins; ALTER TABLE tl_joins DROP CONSTRAINT tl_refers_id_fkey")?;
+    two.run(&format!("BEGIN; {delete}"))?;
+    let second = while_waits(a, 1, &one, attach, || commit(&two))?;
+    ensure!(second.as_ref().is_err_and(|error| error.state == "23503"), "{second:?}");
+    Ok(())
+}
+
+fn a_sequence_is_changed_between_its_users(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE tl_numbers")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run("BEGIN; ALTER SEQUENCE tl_numbers RESTART WITH 1000")?;
+    let next = "BEGIN; SELECT nextval('tl_numbers') >= 1000";
+    let got = flat(&while_waits(a, 2, &two, next, || commit(&one))??);
+    ensure!(got == "t", "a value of the old definition");
+    // However many it takes meanwhile.
+    let mut last = String::new();
+    while_waits(a, 1, &one, "ALTER SEQUENCE tl_numbers INCREMENT 7", || {
+        last = two.one("SELECT max(nextval('tl_numbers')) FROM generate_series(1, 5000)")?;
+        commit(&two)
+    })??;
+    a.expect(&format!("SELECT nextval('tl_numbers') > {last}"), "t")
 }
 
 /// Migrations give up and try again, so that nobody stands in line for long.

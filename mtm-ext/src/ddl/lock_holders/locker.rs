@@ -63,7 +63,9 @@ pub(super) fn is_on() -> bool {
 /// Locks a statement's tables on the other nodes. An ERROR if that cannot be, as the server's own.
 pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
     tables.retain(|table| !is_held(table));
-    let Some(first) = tables.first() else { return };
+    if tables.is_empty() {
+        return;
+    }
     let places: Vec<(Place, bool)> =
         tables.iter().map(|table| (place(table.oid, table.mode), table.may_lock)).collect();
     let modes = 1..=pg_sys::AccessExclusiveLock.cast_signed();
@@ -93,7 +95,7 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
         let (locker, waits) = (Locker { ticket, steps_back }, policy == Policy::Wait);
         let has_all = places.chunks(MOST_TABLES).all(|some| {
             send(&Order::Lock(Lock { locker, number, waits, tables: some.to_vec() }));
-            await_answers(start, &place(first.oid, first.mode))
+            await_answers(start, &some[0].0)
         });
         shmem::row_locks(|locks| locks.await_proxies(me(), None));
         if has_all {

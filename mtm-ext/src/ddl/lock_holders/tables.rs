@@ -59,6 +59,9 @@ impl Tables {
                     let alter = &*stmt.cast::<pg_sys::AlterDomainStmt>();
                     tables.columns(ObjectType::OBJECT_DOMAIN, alter.typeName.cast());
                 }
+                NodeTag::T_AlterSeqStmt => {
+                    tables.named((*stmt.cast::<pg_sys::AlterSeqStmt>()).sequence, ROWS, 0);
+                }
                 NodeTag::T_TruncateStmt => tables.truncated(&*stmt.cast()),
                 NodeTag::T_LockStmt => tables.locked(&*stmt.cast()),
                 NodeTag::T_IndexStmt => {
@@ -187,7 +190,10 @@ impl Tables {
                 return pg_sys::InvalidOid;
             }
             self.add(table, mode);
-            if (*name).inh {
+            // Foreign keys and triggers reach partitions only.
+            let is_inherited = right & (pg_sys::ACL_REFERENCES | pg_sys::ACL_TRIGGER) == 0
+                || pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_PARTITIONED_TABLE;
+            if (*name).inh && is_inherited {
                 self.parts(table, mode);
             }
             table
@@ -266,7 +272,7 @@ impl Tables {
                             self.beside_writers(look_up(part.name));
                         } else {
                             self.named(part.name, ALL, 0);
-                            self.default_partition(table);
+                            self.parent_of_partition(table);
                         }
                     }
                     AlterTableType::AT_DropColumn
@@ -296,7 +302,7 @@ impl Tables {
                     let table = look_up(parent);
                     if table != pg_sys::InvalidOid && is_allowed(table, 0) {
                         self.add(table, ALL);
-                        self.default_partition(table);
+                        self.parent_of_partition(table);
                     }
                 }
             }
@@ -425,9 +431,21 @@ impl Tables {
         // SAFETY: a statement of the parser.
         unsafe {
             for name in elements::<pg_sys::RangeVar>(lock.relations) {
-                self.named(name, lock.mode, right);
+                let named = self.named(name, lock.mode, right);
+                if pg_sys::get_rel_relkind(named) as u8 == pg_sys::RELKIND_VIEW {
+                    for oid in ask(dependents::UNDER_VIEW, relation(named), b"") {
+                        let may_lock = exists(oid) && is_allowed(oid, right);
+                        self.merge(Table { oid, mode: lock.mode, may_lock });
+                    }
+                }
             }
         }
+    }
+
+    /// What else a table locks that gains or loses a partition: that takes part in its foreign keys, or ceases to.
+    fn parent_of_partition(&mut self, table: Oid) {
+        self.default_partition(table);
+        self.found(PARTNERS, relation(table), b"", ROWS);
     }
 
     /// A new partition takes what belongs to it out of the default one.
@@ -446,27 +464,35 @@ impl Tables {
     }
 
     /// What a query says of an object.
-    fn found(&mut self, query: &str, (class, object): Object, name: &[u8], mode: i32) {
-        let name = String::from_utf8_lossy(name).into_owned();
-        let ask = || {
-            Spi::connect(|client| {
-                let rows = client.select(
-                    query,
-                    None,
-                    &[class.into(), object.into(), name.as_str().into()],
-                )?;
-                rows.map(|row| row.get::<Oid>(1)).collect::<Result<Vec<_>, spi::Error>>()
-            })
-        };
-        let mut found = Ok(Vec::new());
-        sqlrun::with_own_names(|| sqlrun::with_snapshot(|| found = ask()));
-        let found = found.unwrap_or_else(|error| pgrx::error!("tables of the database: {error}"));
-        for oid in found.into_iter().flatten() {
-            // SAFETY: inside a transaction; the server raises an ERROR for a table that has gone, so that is asked first.
-            let may_lock = unsafe { !pg_sys::get_rel_name(oid).is_null() && may_drop(oid) };
+    fn found(&mut self, query: &str, object: Object, name: &[u8], mode: i32) {
+        for oid in ask(query, object, name) {
+            // SAFETY: inside a transaction; the table exists.
+            let may_lock = exists(oid) && unsafe { may_drop(oid) };
             self.merge(Table { oid, mode, may_lock });
         }
     }
+}
+
+/// The tables that a query finds for an object.
+fn ask(query: &str, (class, object): Object, name: &[u8]) -> Vec<Oid> {
+    let name = String::from_utf8_lossy(name).into_owned();
+    let ask = || {
+        Spi::connect(|client| {
+            let rows =
+                client.select(query, None, &[class.into(), object.into(), name.as_str().into()])?;
+            rows.map(|row| row.get::<Oid>(1)).collect::<Result<Vec<_>, spi::Error>>()
+        })
+    };
+    let mut found = Ok(Vec::new());
+    sqlrun::with_snapshot(|| found = ask());
+    let found = found.unwrap_or_else(|error| pgrx::error!("tables of the database: {error}"));
+    found.into_iter().flatten().collect()
+}
+
+/// The server raises an ERROR when it is asked for the rights on a table that has gone.
+fn exists(table: Oid) -> bool {
+    // SAFETY: a cache look-up inside a transaction.
+    unsafe { !pg_sys::get_rel_name(table).is_null() }
 }
 
 const PARTNERS: &str = "SELECT CASE conrelid WHEN $2 THEN confrelid ELSE conrelid END \
@@ -560,7 +586,7 @@ pub(super) unsafe fn lock_renamed_role(stmt: *const pg_sys::Node) {
     }
 }
 
-/// Whether sessions of other nodes may be using it: a table or view that is neither temporary nor made in
+/// Whether sessions of other nodes may be using it: a table, view or sequence that is neither temporary nor made in
 /// this very transaction.
 fn is_known_elsewhere(table: Oid) -> bool {
     // SAFETY: the entry is given back at once; null if the table is gone.
@@ -573,7 +599,7 @@ fn is_known_elsewhere(table: Oid) -> bool {
             return false;
         }
         let form = &*(*relation).rd_rel;
-        let is_table = b"rpvm".contains(&(form.relkind as u8));
+        let is_table = b"rpvmS".contains(&(form.relkind as u8));
         let known = is_table
             && form.relpersistence as u8 != pg_sys::RELPERSISTENCE_TEMP
             && (*relation).rd_createSubid == 0;

@@ -5,8 +5,9 @@
 
 use super::applying::{self, Execution};
 use super::retry_without_functions::{Kind, kind};
+use super::watched;
 use crate::pg::compat::server::{PLPGSQL_USE_COUNT, PLPGSQL_XMIN};
-use crate::pg::{catalog, rights, xact};
+use crate::pg::{catalog, rights, spi, xact};
 use crate::report;
 use crate::rows::{found_functions, shared_caches};
 use crate::transaction::statement_hooks;
@@ -187,21 +188,6 @@ fn plan_anew(function: &mut pg_sys::FmgrInfo, caller: Option<Caller>) {
     });
 }
 
-/// The server is about to plan a query.
-///
-/// # Safety
-/// The planner's argument.
-pub(super) unsafe fn plans(query: *const pg_sys::Query) {
-    if CALLERS.with_borrow(|callers| callers.last().is_none_or(Option::is_none)) {
-        return;
-    }
-    // SAFETY: the caller's promise.
-    let query = unsafe { &*query };
-    if !query.rtable.is_null() || query.hasSubLinks || !query.cteList.is_null() {
-        shared_caches::planned();
-    }
-}
-
 fn find_handler() {
     if HANDLER.get() != 0 {
         return;
@@ -233,8 +219,11 @@ unsafe fn outdate(compiled: *mut c_void) -> bool {
 
 /// A function is about to be called.
 pub(super) fn called(function: Oid) {
-    if function.to_u32() < pg_sys::FirstGenbkiObjectId || !is_shared() {
+    if !is_shared() {
         return;
+    }
+    if function.to_u32() < pg_sys::FirstGenbkiObjectId {
+        return built_in(function);
     }
     if Caller::current().is_some() {
         refuse_validator(function);
@@ -245,6 +234,16 @@ pub(super) fn called(function: Oid) {
     {
         // Whatever it leaves here is not for the next user.
         applying::note_session();
+    }
+}
+
+/// An index reaches any of the server's functions through the check of a domain. Questions of ours have none of his.
+fn built_in(function: Oid) {
+    let is_users = (xact::is_applying() || watched::is_repairing()) && !spi::is_running();
+    // SAFETY: a cache look-up inside a transaction.
+    if is_users && unsafe { pg_sys::func_volatile(function) } as u8 != pg_sys::PROVOLATILE_IMMUTABLE
+    {
+        shared_caches::may_call();
     }
 }
 

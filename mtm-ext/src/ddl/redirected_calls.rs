@@ -110,7 +110,6 @@ unsafe extern "C-unwind" fn planner(
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the server's arguments; planning may scribble on its query.
     unsafe {
-        super::compiled_functions::plans(query);
         let all = redirects();
         if all || notify::concerns() {
             query_tree_walker(query, redirect, (&raw const all).cast_mut().cast(), 0);

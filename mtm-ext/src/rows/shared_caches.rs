@@ -10,6 +10,7 @@
 use super::range_functions;
 use crate::pg::parse::oids;
 use crate::pg::xact;
+use crate::transaction::statement_hooks;
 use core::cell::{Cell, RefCell};
 use pgrx::pg_sys::{self, Oid};
 use std::collections::BTreeSet;
@@ -26,9 +27,10 @@ pub(super) struct Turn {
 thread_local! {
     /// `None` around a statement.
     static TURN: Cell<Option<Turn>> = const { Cell::new(None) };
-    /// Whether a function of a user has been called in it, and whether one has planned a query on tables.
+    /// Whether a function of a user has been called in it.
     static HAS_CALLED: Cell<bool> = const { Cell::new(false) };
-    static HAS_PLANNED: Cell<bool> = const { Cell::new(false) };
+    /// The transaction in which one of the server's may be called at any time that can do the same.
+    static MAY_CALL: Cell<Option<u32>> = const { Cell::new(None) };
     /// Whether the caches may have a function's body, and whether they may have a call in the place of one.
     static BODIES: Cell<bool> = const { Cell::new(false) };
     static CALLS: Cell<bool> = const { Cell::new(false) };
@@ -52,10 +54,10 @@ pub(crate) fn called() {
     HAS_CALLED.set(true);
 }
 
-/// One plans a query that may have tables.
-pub(crate) fn planned() {
-    HAS_PLANNED.set(true);
-    FRESH.set(Some(BTreeSet::new()));
+/// An expression is prepared with a function of the server that may run queries or read values of any type. Nobody tells of
+/// its calls.
+pub(crate) fn may_call() {
+    MAY_CALL.set(Some(statement_hooks::transaction()));
 }
 
 /// The owner whose turn it is.
@@ -84,21 +86,18 @@ pub(crate) fn between_statements() {
 
 fn forget(expressions: bool) {
     range_functions::forget();
-    // SAFETY: inside a transaction; the server does the same whenever a process has fallen behind with its caches.
-    unsafe {
-        if expressions || HAS_PLANNED.get() {
-            pg_sys::InvalidateSystemCaches();
-            // It keeps what it has of indexes to which this transaction has given files.
-            xact::exclusively_locked_relations().into_iter().for_each(forget_expressions);
-            HAS_PLANNED.set(false);
-            BODIES.set(false);
-            CALLS.set(false);
-        } else if HAS_CALLED.get() {
-            // With them go the casts of PL/pgSQL, which all its functions share.
-            pg_sys::ResetPlanCache();
-        }
+    let may_have_called = MAY_CALL.get().is_some();
+    MAY_CALL.set(MAY_CALL.get().filter(|of| *of == statement_hooks::transaction()));
+    if HAS_CALLED.take() || may_have_called || expressions {
+        // SAFETY: inside a transaction; the server does the same whenever a process has fallen behind with its caches. Plans go
+        // with them, and the casts of PL/pgSQL, which all its functions share.
+        unsafe { pg_sys::InvalidateSystemCaches() };
+        // It keeps what it has of indexes to which this transaction has given files.
+        xact::exclusively_locked_relations().into_iter().for_each(forget_expressions);
+        FRESH.set(Some(BTreeSet::new()));
+        BODIES.set(false);
+        CALLS.set(false);
     }
-    HAS_CALLED.set(false);
 }
 
 /// Before the indexes of a table are opened for rows. One that somebody's cursor keeps open outlasts all else.

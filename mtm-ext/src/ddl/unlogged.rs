@@ -178,7 +178,7 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
         state(name)
     );
     let (transaction_time, statement_time) = context::times();
-    let owner = User::of_owner(table);
+    let owner = User::of_owner(table).past_policies();
     emit(&Message::Statement(Statement {
         rows: Rows::None,
         flags: Flags::NONE,

@@ -143,16 +143,18 @@ impl User {
     }
 
     /// The owner of a table, who may do little more than compute: as the server runs what belongs to a
-    /// table while nobody has asked for it. He sees all its rows, as for the server's foreign keys.
+    /// table while nobody has asked for it.
     ///
     /// # Safety
     /// The table is open.
     pub unsafe fn owner(table: pg_sys::Relation) -> Self {
-        let context = pg_sys::SECURITY_RESTRICTED_OPERATION
-            | pg_sys::SECURITY_LOCAL_USERID_CHANGE
-            | pg_sys::SECURITY_NOFORCE_RLS;
         // SAFETY: the caller's promise.
-        Self(unsafe { (*(*table).rd_rel).relowner }, context as i32)
+        Self::confined(unsafe { (*(*table).rd_rel).relowner })
+    }
+
+    /// The same for a query of ours: he sees all rows of his tables, as for the server's foreign keys.
+    pub const fn past_policies(self) -> Self {
+        Self(self.0, self.1 | pg_sys::SECURITY_NOFORCE_RLS.cast_signed())
     }
 }
 

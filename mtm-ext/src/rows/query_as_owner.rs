@@ -198,7 +198,7 @@ pub fn repair_rows(table: Oid, name: &str, statements: &str) {
     if find(&parse::c_text(name.as_bytes())) != table {
         refuse("the table was renamed meanwhile");
     }
-    repair(User::of_owner(table), Some(table), statements);
+    repair(User::of_owner(table).past_policies(), Some(table), statements);
 }
 
 /// Runs `work` as the owner of a table, connected to the server's programming interface. The table is locked
@@ -207,8 +207,9 @@ pub(super) fn as_owner<R>(table: Oid, work: impl FnOnce(User) -> R) -> R {
     let asker = User::current();
     let _only_reads = OnlyReads::begin();
     with_settings(|| {
-        shared_caches::begin(Turn { owner: User::of_owner(table).role(), is_needy: false });
-        rights::as_owner_of(table, || {
+        let owner = User::of_owner(table).past_policies();
+        shared_caches::begin(Turn { owner: owner.role(), is_needy: false });
+        rights::acting_as(owner, || {
             // SAFETY: inside a transaction, whose abort disconnects after an error.
             unsafe { pg_sys::SPI_connect() };
             let result = work(asker);

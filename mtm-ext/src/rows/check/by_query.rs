@@ -258,8 +258,8 @@ impl Plans {
         if function_rights::leaves_functions() && target::may_call(question.table) {
             function_rights::refuse_left();
         }
-        let before = function_rights::adopt(User::of_owner(question.table).role());
-        let answer = rights::as_owner_of(question.table, execute);
+        let before = function_rights::adopt(question.table);
+        let answer = rights::acting_as(User::of_owner(question.table).past_policies(), execute);
         before.restore();
         answer
     }

@@ -310,7 +310,10 @@ pub(super) unsafe fn check_whole(number: Oid, constraint: &Constraint, plans: &m
             // One query, with the casts between the two tables, if both have one owner: whoever plans it calls what
             // belongs to either.
             let is_one = (*(*child).rd_rel).relowner == (*(*parent).rd_rel).relowner;
-            let joint = || pg_sys::RI_Initial_Check(&mut trigger, child, parent);
+            let joint = || {
+                let check = || pg_sys::RI_Initial_Check(&mut trigger, child, parent);
+                rights::acting_as(rights::User::current().past_policies(), check)
+            };
             if !is_one || !function_rights::call(child, joint) {
                 if (*(*child).rd_rel).relkind as u8 == pg_sys::RELKIND_PARTITIONED_TABLE {
                     for part in of_partitions(number, key.child) {

@@ -9,8 +9,8 @@ use super::{
     impersonation, lock_holders, owned_objects, revoked_rights, skip_statement, tablespace,
     temporary_in_scripts, touched_relations, trusted_constraints,
 };
-use crate::pg::bgworker;
 use crate::pg::parse::{c_text, parse_one, tag};
+use crate::pg::{bgworker, xact};
 use crate::report;
 use crate::rows::{self, function_rights, large_objects};
 use crate::sequences;
@@ -159,6 +159,9 @@ fn apply_statement(mut s: Statement) {
                     unsafe { impersonation::finish(&s) };
                 }
             });
+            if !whole {
+                xact::check_left_behind();
+            }
         });
     });
     drop(found);

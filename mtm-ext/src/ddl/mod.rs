@@ -99,6 +99,7 @@ pub(crate) mod watched;
 pub(crate) use crate::rows::restore_identities;
 pub(crate) use add_column_default::set as set_missing_value;
 pub(crate) use apply::{apply, apply_used, replay};
+pub(crate) use applying::running as applies_statement;
 pub(crate) use applying::{has_session, replays};
 pub(crate) use changed_objects::announce as announce_changes;
 pub(crate) use context::{set_if_allowed, statement as in_context, within};

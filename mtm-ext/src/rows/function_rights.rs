@@ -18,7 +18,7 @@ use super::function_timeout::{self, Work};
 use super::shared_caches::{self, Turn};
 use crate::pg::parse::{bytes, c_text, elements, quoted};
 use crate::pg::rights::{self, User};
-use crate::pg::{catalog, compat};
+use crate::pg::{catalog, compat, xact};
 use core::cell::Cell;
 use core::ffi::CStr;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -56,6 +56,8 @@ thread_local! {
     static TRIES_AGAIN: Cell<bool> = const { Cell::new(false) };
     /// Whether functions of users may be called now; after an ERROR, whether they could.
     static CALLS: Cell<bool> = const { Cell::new(false) };
+    /// Whose they are, or were; 0 for those of a statement.
+    static TABLE: Cell<pg_sys::Oid> = const { Cell::new(pg_sys::InvalidOid) };
     /// Whether functions were to be called that this process leaves to others.
     static LEFT: Cell<bool> = const { Cell::new(false) };
 }
@@ -67,6 +69,7 @@ thread_local! {
 pub(crate) struct Settings {
     level: i32,
     calls: bool,
+    table: pg_sys::Oid,
     work: function_timeout::Before,
 }
 
@@ -75,17 +78,21 @@ impl Settings {
     pub(crate) fn keep() -> Self {
         // SAFETY: counts a level up, which `restore` ends, or the abort of the transaction.
         let level = unsafe { pg_sys::NewGUCNestLevel() };
-        Self { level, calls: CALLS.get(), work: function_timeout::current() }
+        Self { level, calls: CALLS.get(), table: TABLE.get(), work: function_timeout::current() }
     }
 
     /// Takes back what has been set since, also within levels that have begun later.
     pub(crate) fn restore(self) {
         // While it is still known whose functions are to blame.
         super::large_objects::check_functions();
+        if TABLE.get() != pg_sys::InvalidOid && !crate::ddl::applies_statement() {
+            xact::check_left_behind();
+        }
         // SAFETY: the level was begun by `keep` in this transaction, and is ended once.
         unsafe { pg_sys::AtEOXact_GUC(false, self.level) }
         on_peer::level_ended(self.level);
         CALLS.set(self.calls);
+        TABLE.set(self.table);
         function_timeout::resume(self.work);
     }
 }
@@ -124,6 +131,7 @@ pub(crate) fn forget_calls() {
         AT_BEGIN.set(FUNCTIONS.load(Relaxed));
     }
     CALLS.set(false);
+    TABLE.set(pg_sys::InvalidOid);
 }
 
 /// Runs `work`, in which functions of users may be called.
@@ -142,7 +150,12 @@ pub(crate) fn may_be_of_user() -> bool {
     CALLS.get()
 }
 
-/// The same, and it is no error of this node or its rows: then the function is what fails.
+/// Likewise: the table whose function that would be, or 0. No other one's indexes are to blame.
+pub(crate) fn called_for() -> u32 {
+    TABLE.get().to_u32()
+}
+
+/// The same as [`may_be_of_user`], and it is no error of this node or its rows: then the function is what fails.
 pub(crate) fn may_have_failed(sqlstate: &[u8; 5]) -> bool {
     // Integrity, rolled back, resources, not available, operator's intervention, system, damaged.
     const OTHERS: [&[u8]; 8] = [b"23", b"40", b"53", b"55", b"57", b"58", b"XX001", b"XX002"];
@@ -185,6 +198,7 @@ pub(crate) unsafe fn caller(table: pg_sys::Relation, until: &Settings) -> User {
     }
     // SAFETY: the caller's promise.
     let (relid, owner) = unsafe { ((*table).rd_id, (*(*table).rd_rel).relowner) };
+    TABLE.set(relid);
     let needy = NEEDY.with_borrow(|tables| {
         !tables.is_empty() && tables.get(&relid).is_some_and(|known| *known >= AT_BEGIN.get())
     });
@@ -200,10 +214,11 @@ pub(crate) unsafe fn caller(table: pg_sys::Relation, until: &Settings) -> User {
     }
 }
 
-/// Takes the path that an owner can rely on, until what it returns is restored.
-pub(crate) fn adopt(owner: pg_sys::Oid) -> Settings {
-    let before = Settings::keep();
+/// Takes the path that the owner of a table can rely on, until what it returns is restored.
+pub(crate) fn adopt(table: pg_sys::Oid) -> Settings {
+    let (before, owner) = (Settings::keep(), User::of_owner(table).role());
     CALLS.set(true);
+    TABLE.set(table);
     function_timeout::begin(Work::Search, core::ptr::null_mut());
     LAST.set(None);
     shared_caches::begin(Turn { owner, is_needy: false });

@@ -125,7 +125,7 @@ unsafe fn empty_one(rel: Relation) {
             pg_sys::table_close(toast, pg_sys::NoLock as i32);
         }
         // What is constant in indexes is computed for that, by the server as the owner.
-        let before = function_rights::adopt((*class).relowner);
+        let before = function_rights::adopt(table);
         compat::rebuild_indexes(table);
         before.restore();
         pg_sys::pgstat_count_truncate(rel);

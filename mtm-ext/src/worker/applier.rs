@@ -430,7 +430,7 @@ pub fn apply_again(gid: &Gid, rows: &[u8]) {
         // Without the functions of indexes, if it is these that fail.
         commit_record::unmark_commit_record();
         prepared::abort();
-        if rows::give_up_indexes(rows::failing_table()) {
+        if rows::give_up_indexes(function_rights::called_for()) {
             outcome = trying_otherwise(&mut again);
         }
     }
@@ -583,7 +583,7 @@ const CANCELED: [u8; 5] = *b"57014";
 /// Why functions of the table that was applied last, or of a schema change, are refused, in words of the setting that
 /// did it.
 pub fn took_too_long() -> Caught {
-    let table = rows::failing_table();
+    let table = function_rights::called_for();
     let (of, detail) = match sqlrun::in_transaction(|| sqlrun::relation_name(table.into())) {
         name if name.is_empty() => ("a schema change".to_owned(), ""),
         name => (format!("table \"{name}\""), "Indexes call them for each row, on every node."),

@@ -61,6 +61,7 @@ mod moving_out;
 mod mtmctl;
 mod mtmctl_rights;
 mod names_of_nodes;
+mod neighbours;
 mod newer;
 mod newer_copies;
 mod no_more_rights;
@@ -216,6 +217,7 @@ const GROUPS: &[&[Check]] = &[
     roles::CHECKS,
     rights::CHECKS,
     no_more_rights::CHECKS,
+    neighbours::CHECKS,
     endless::CHECKS,
     on_the_side::CHECKS,
     changed_names::CHECKS,

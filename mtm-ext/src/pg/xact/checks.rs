@@ -136,6 +136,18 @@ fn notification_queue_usage() -> f64 {
     f64::from_bits(usage.value() as u64)
 }
 
+/// After functions of users have run in a worker: closes their cursors, and raises now what they have left to fail in a
+/// commit or a PREPARE. Then it is too late to refuse, and nobody knows whose fault it is.
+pub fn check_left_behind() {
+    // SAFETY: the server does this before each PREPARE. Without a portal that runs, none is a client's or ours.
+    unsafe {
+        if super::is_applying() && pg_sys::ActivePortal.is_null() {
+            pg_sys::PreCommit_Portals(true);
+            check_preparable();
+        }
+    }
+}
+
 /// Raises what PREPARE TRANSACTION refuses only after our callback.
 pub fn check_preparable() {
     // SAFETY: reads the state of this process' transaction; AtPrepare_Notify only checks.

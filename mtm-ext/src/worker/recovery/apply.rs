@@ -202,7 +202,7 @@ pub fn apply_committed(applier: &mut Applier, gid: &Gid, task: &[u8], done: impl
 /// Takes indexes out of use whose functions may have failed. `false` if there are none, or this node has another
 /// trouble.
 fn gives_up_indexes() -> bool {
-    let table = rows::failing_table();
+    let table = function_rights::called_for();
     spill::probe().is_ok()
         && bgworker::catching(|| rows::give_up_indexes(table)).unwrap_or_else(|_| {
             prepared::abort();

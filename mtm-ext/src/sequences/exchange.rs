@@ -5,12 +5,12 @@ use super::{
     Superuser, alter_classes, definition, emit, ereport_spi, is_permanent_sequence, is_whole,
     last_value, lock, recorded, set, share, shares_cycle,
 };
-use crate::ddl::{known_from_library, makes_no_table};
+use crate::ddl::{known_from_library, makes_no_table, replays};
 use crate::locks::proxies;
 use crate::pg::catalog::{self, Known, names, qualified_name};
 use crate::pg::conn::ConnError;
 use crate::pg::spi::Spi;
-use crate::pg::{compat, parse, shmem};
+use crate::pg::{compat, parse, session, shmem};
 use crate::report;
 use crate::transaction::peer_sessions;
 use core::cell::RefCell;
@@ -18,6 +18,7 @@ use core::sync::atomic::Ordering;
 use mtm_core::NodeId;
 use mtm_core::sequence::{Definition, Position};
 use mtm_logrep::ddl::Message;
+use mtm_node::protocol::Protocol;
 use mtm_node::told::Blocks;
 use pgrx::{PgSqlErrorCode, ereport, pg_sys};
 use std::collections::BTreeMap;
@@ -51,7 +52,7 @@ pub(crate) unsafe fn before_alter(relid: pg_sys::Oid, options: *mut pg_sys::List
     if same || !lock(relid) {
         return;
     }
-    let Some(used) = farthest(relid, &old) else {
+    let Some(used) = farthest(relid, &old, &new) else {
         return;
     };
     let roomy = i128::from(old.max) - i128::from(old.min) > 1 << 20;
@@ -61,32 +62,41 @@ pub(crate) unsafe fn before_alter(relid: pg_sys::Oid, options: *mut pg_sys::List
     emit(&Message::Floor { schema, name, last, strict: true });
 }
 
-/// The last value of any node; `None` if no value was ever used.
-fn farthest(relid: pg_sys::Oid, user: &Definition) -> Option<i64> {
+/// The last value of any node, or one behind all that a node can have committed that is away; `None` if no value was ever
+/// used.
+fn farthest(relid: pg_sys::Oid, user: &Definition, new: &Definition) -> Option<i64> {
     let mut used = user.used_up_to(last_value::read(relid));
     // One that this transaction has made is on no other node.
     let Some(known) = catalog::known_to_others(relid) else { return used };
-    let name = &known.name;
+    let mut away = None;
     for node in shmem::header().peers_set() {
-        let theirs = match ask(node, &known) {
-            Ok(position) => position.and_then(|at| user.used_up_to(at)),
-            Err(error) => report::error(
-                PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
-                format!(
-                    "could not ask node {node} how far sequence {name} is: {}",
-                    error.for_user()
-                ),
-                "",
-                "The nodes share the values of a sequence in another way when its step changes. \
-                 Try again when all nodes are online.",
-            ),
-        };
-        used = match (used, theirs) {
-            (Some(a), Some(b)) => Some(user.later(a, b)),
-            (a, b) => a.or(b),
-        };
+        if !shmem::other_members().contains(node) {
+            away = Some(node);
+            continue;
+        }
+        let theirs =
+            ask(node, &known).unwrap_or_else(|error| refuse(node, &known, &error.for_user()));
+        let theirs = theirs.and_then(|at| user.used_up_to(at));
+        used = used.into_iter().chain(theirs).reduce(|one, other| user.later(one, other));
     }
-    used
+    // Values of a cycle come twice anyway.
+    let Some(away) = away.filter(|_| !user.cycle) else { return used };
+    let blocks = Blocks::of(user).filter(|_| session::writes(Protocol::THIRD));
+    let behind = blocks.map(|blocks| blocks.behind(used.unwrap_or(user.start)));
+    let behind = behind.filter(|last| (new.min..new.max).contains(last));
+    behind.or_else(|| {
+        refuse(away, &known, "it is away, and there are too few values to leave some out")
+    })
+}
+
+fn refuse(node: NodeId, sequence: &Known, why: &str) -> ! {
+    report::error(
+        PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
+        format!("could not ask node {node} how far sequence {} is: {why}", sequence.name),
+        "",
+        "The nodes share the values of a sequence in another way when its step changes. \
+         Try again when all nodes are online.",
+    )
 }
 
 /// How a session on another node reads a sequence: by its number. To a query the name could by then be that of
@@ -158,7 +168,8 @@ pub(crate) fn apply_floor(schema: &[u8], name: &[u8], last: i64) {
         // The statement that follows takes this lock as well.
         lock(relid);
         let used = user.used_up_to(last_value::read(relid));
-        if used.is_some_and(|used| user.later(used, last) != last) {
+        // A node that catches up has committed none of these, and can refuse nothing.
+        if !replays() && used.is_some_and(|used| user.later(used, last) != last) {
             let name = String::from_utf8_lossy(name);
             report::error(
                 PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,

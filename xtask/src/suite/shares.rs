@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 checks!("shares":
     increment_of_a_used_sequence,
     increment_under_load,
+    increment_while_a_node_is_away,
     increment_of_an_identity,
     start_behind_an_increment,
     altered_twice_in_one_transaction,
@@ -320,4 +321,36 @@ fn alter_sequences_mends_positions(a: &Arena) -> Result<()> {
         a.run(id, "INSERT INTO h_mend(v) SELECT g FROM generate_series(1, 50) g")?;
     }
     a.expect("SELECT count(*), count(*) FILTER (WHERE id > 400) FROM h_mend", "250,150")
+}
+
+/// That node has come farther than the others know.
+fn increment_while_a_node_is_away(a: &Arena) -> Result<()> {
+    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE SEQUENCE sh_away; CREATE SEQUENCE sh_few MAXVALUE 1000")?;
+    let take = "SET multimaster.monotonic_sequences = off; SELECT max(nextval('sh_away')) FROM generate_series(1, 40000)";
+    let last = a.ask(3, take)?;
+    // What it draws in a transaction that is rolled back, nobody hears of.
+    a.run(3, &format!("BEGIN; {take}; {take}; ROLLBACK"))?;
+    let three = a.cluster.node(3)?;
+    three.kill()?;
+    let alter = || {
+        let went_on = || Ok(a.run(1, "COMMENT ON SEQUENCE sh_few IS 'few'").ok().map(drop));
+        crate::wait::until("the others go on", std::time::Duration::from_secs(30), went_on)?;
+        let refused = a.on(1)?.refused("ALTER SEQUENCE sh_few INCREMENT 7")?;
+        ensure!(refused.state == "08006" && refused.message.contains("node 3"), "{refused}");
+        a.run(1, "ALTER SEQUENCE sh_away INCREMENT 7")
+    };
+    let altered = alter();
+    three.start()?;
+    super::failing::all_are_online(a)?;
+    altered?;
+    a.expect(&format!("SELECT nextval('sh_away') > {last}"), "t")?;
+    let mut values = BTreeSet::new();
+    for id in a.ids() {
+        values.insert(a.ask(id, "SELECT nextval('sh_away') % 21")?);
+    }
+    ensure!(values.len() == a.ids().len(), "nodes have one share: {values:?}");
+    Ok(())
 }

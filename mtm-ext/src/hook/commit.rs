@@ -331,7 +331,11 @@ pub(super) fn announce(
     });
     IN_BARRIER.set(false);
     wal::flush(announced);
-    machine::feed(Input::AnnouncementDurable(gid));
+    let mut next = None;
+    machine::feed_after(Input::AnnouncementDurable(gid), |state| {
+        next = state.groups.flushed(proc::my_procno(), proc::now());
+    });
+    next.into_iter().for_each(proc::wake);
     note_durable();
     let start = proc::now();
     if !await_outcome(gid, !followers.is_empty(), kept, again) {

@@ -3,7 +3,7 @@
 
 use super::local_objects::is_here_only;
 use super::temporary_dependencies;
-use crate::pg::catalog::Object;
+use crate::pg::catalog::{self, Object};
 use crate::pg::parse::{bytes, oids, qualified};
 use crate::pg::sys;
 use pgrx::pg_sys::{self, Oid};
@@ -37,7 +37,19 @@ pub(super) fn identity(object: Object) -> Option<Identity> {
         }
         (bytes(pg_sys::getObjectTypeDescription(&raw const address, true)), name)
     };
-    (!is_private(&name)).then_some(Identity { kind, name })
+    (!is_private(&name) && !is_internal_trigger(class, oid)).then_some(Identity { kind, name })
+}
+
+/// Whether it is a trigger that the server has made for a constraint, and named after a number of its own.
+fn is_internal_trigger(class: Oid, oid: Oid) -> bool {
+    const BY_NUMBER: u32 = 2702;
+    // SAFETY: inside a transaction; a row of pg_trigger has this layout.
+    class == pg_sys::TriggerRelationId
+        && unsafe {
+            catalog::scan(class, Some(BY_NUMBER.into()), [(1, oid)], core::ptr::null_mut(), |row| {
+                (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_trigger>()).tgisinternal
+            })
+        }
 }
 
 /// Catalogs of objects that are called after types: functions, operators, what operator families consist of,
@@ -75,14 +87,9 @@ pub(super) fn identity_of_dropped(class: Oid, oid: Oid) -> Option<Identity> {
     (!is_private(&name)).then_some(Identity { kind, name })
 }
 
-/// Whether a name has something of a schema for temporary objects or for long values in it, or is that of a
-/// constraint's trigger. Users cannot call their schemas so, but anything else.
+/// Whether a name has something of a schema for temporary objects or for long values in it. Users cannot call their
+/// schemas so, but anything else.
 fn is_private(name: &[u8]) -> bool {
-    const TRIGGERS: [&[u8]; 3] = [b"\"RI_", b"\"PK_", b"\"Unique_"];
-    let mut kinds = TRIGGERS.iter().filter_map(|kind| name.strip_prefix(*kind));
-    if kinds.any(|rest| rest.starts_with(b"ConstraintTrigger_")) {
-        return true;
-    }
     let mut is_quoted = false;
     let mut names = name.split(|byte| {
         is_quoted ^= *byte == b'"';

@@ -232,6 +232,16 @@ impl Session {
         limited(self.limit, self.client.execute(sql, parameters))
     }
 
+    /// The same without parameters, with other statements between its Parse and its Execute.
+    ///
+    /// # Errors
+    /// The server's error.
+    pub fn execute_after(&self, sql: &str, between: &str) -> Result<u64, SqlError> {
+        let statement = limited(self.limit, self.client.prepare(sql))?;
+        self.run(between)?;
+        limited(self.limit, self.client.execute(&statement, &[]))
+    }
+
     /// Runs one statement in the extended protocol; the integers in its first column, which come in binary.
     ///
     /// # Errors

@@ -15,6 +15,8 @@ use std::cell::{Cell, RefCell};
 pub(super) struct Running {
     /// What its capture leaves to be said.
     pub(super) captured: Option<Captured>,
+    /// That was for the other nodes, and not for a session that writes past them.
+    pub(super) is_of_origin: bool,
     /// Whether the server has derived it from the statement around it.
     pub(super) is_part: bool,
     /// What it has done so far, and its parts.
@@ -60,6 +62,9 @@ fn change<R>(work: impl FnOnce(&mut Vec<Entry>) -> R) -> R {
             everywhere: all.iter().any(|entry| entry.running.everywhere),
             compared: all.iter().rev().find_map(|entry| entry.running.compared),
         });
+        let is_captured =
+            |entry: &Entry| entry.running.is_of_origin && entry.running.captured.is_some();
+        crate::pg::session::set_capturing(all.iter().any(is_captured));
         result
     })
 }

@@ -197,7 +197,9 @@ unsafe extern "C-unwind" fn before(
         true => attempt(look),
         false => look(),
     };
-    running.is_part = part && !imported;
+    (running.is_part, running.is_of_origin) = (part && !imported, origin);
+    // SAFETY: the server's argument.
+    unsafe { refuse_before_commits(pstmt, &mut running) };
     let course = match origin {
         // SAFETY: the server's arguments.
         true if unsafe { concurrently::repair(pstmt, top_level) } => Course::Done,
@@ -254,6 +256,8 @@ unsafe fn check_rights(
         reach = unsafe { capture::past_the_cluster(pstmt, query, imported) };
         Running::default()
     });
+    // SAFETY: as above.
+    unsafe { refuse_before_commits(pstmt, &mut running) };
     match reach {
         _ if running.refused.is_some() => {}
         capture::Past::Writes => writes_past_cluster::writes(),
@@ -264,6 +268,15 @@ unsafe fn check_rights(
     }
     let is_watched = running.refused.is_some() || running.captured.is_some();
     if is_watched { statement_stack::begin(running) } else { 0 }
+}
+
+/// A statement that could not be looked at is refused at its end, which is too late for one that commits on its way.
+unsafe fn refuse_before_commits(pstmt: *const pg_sys::PlannedStmt, running: &mut Running) {
+    // SAFETY: the caller hands on the server's argument.
+    let commits = |_: &mut CaughtError| unsafe { concurrently::commits((*pstmt).utilityStmt) };
+    if let Some(error) = running.refused.take_if(commits) {
+        error.rethrow();
+    }
 }
 
 /// Statements about the session and the borders of its transactions, which leave nothing to do. They
@@ -369,6 +382,14 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     let Some(running) = statement_stack::end(begun.number) else { return };
     if let Some(error) = running.refused {
         error.rethrow();
+    }
+    if running.is_of_origin && running.captured.is_some() && of_nodes::is_admin() {
+        crate::report::error(
+            pgrx::PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+            "cannot change application_name to mtm_admin within a schema change",
+            "",
+            "",
+        );
     }
     // SAFETY: the server's argument.
     let stmt = unsafe { (*begun.pstmt).utilityStmt };

@@ -26,6 +26,18 @@ pub fn is_of_nodes(application: &str) -> bool {
 thread_local! {
     /// Who has logged in.
     static LOGIN: Cell<Login> = const { Cell::new(Login { superuser: false, reserved: false }) };
+    /// Whether a statement runs that was looked at for the other nodes.
+    static IS_CAPTURING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Says whether one does. Its functions cannot take the rest of it out of sight by another `application_name`.
+pub fn set_capturing(is: bool) {
+    IS_CAPTURING.set(is);
+}
+
+/// Whether this session has the name of one that is not supervised, and that counts.
+pub fn is_admin() -> bool {
+    xact::is_application(ADMIN_NAME) && !IS_CAPTURING.get()
 }
 
 /// What the role may do that has logged in to this session. `SET ROLE` does not change it.
@@ -85,7 +97,7 @@ pub fn is_in_cluster() -> bool {
 
 /// Whether what this session writes is replicated.
 pub fn replicates() -> bool {
-    is_in_cluster() && xact::is_ordinary_process() && !xact::is_application(ADMIN_NAME)
+    is_in_cluster() && xact::is_ordinary_process() && !is_admin()
 }
 
 /// Whether all nodes know this protocol, so that what is new in it may be written.

@@ -19,7 +19,7 @@ thread_local! {
 /// Whether this session works in a database that is not replicated, on a node of a cluster, and what
 /// it says of roles and the like concerns every node.
 pub fn is_elsewhere() -> bool {
-    is_other_database() && !xact::is_application(session::ADMIN_NAME)
+    is_other_database() && !session::is_admin()
 }
 
 /// Whether this session works in a database that is not replicated, on a node of a cluster.

@@ -15,9 +15,7 @@ thread_local! {
 
 /// Whether this session would write past the cluster if it wrote.
 pub fn is_past() -> bool {
-    xact::is_application(session::ADMIN_NAME)
-        && session::is_in_cluster()
-        && xact::is_ordinary_process()
+    session::is_admin() && session::is_in_cluster() && xact::is_ordinary_process()
 }
 
 /// Whether the rows of this table would be replicated.

@@ -86,6 +86,15 @@ unsafe fn kind(stmt: *const pg_sys::Node) -> Option<Kind> {
     }
 }
 
+/// Whether it does.
+///
+/// # Safety
+/// `stmt` is a utility statement.
+pub(super) unsafe fn commits(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { kind(stmt) }.is_some()
+}
+
 /// Whether a statement changes an index CONCURRENTLY, while some node may be of the first release.
 ///
 /// # Safety

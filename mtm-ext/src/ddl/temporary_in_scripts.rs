@@ -26,7 +26,8 @@ struct Scratch([pg_sys::Oid; 2]);
 impl Scratch {
     fn new() -> Self {
         let number = crate::pg::xact::assign_number();
-        let names = [format!("mtm_temp_{number}"), format!("mtm_toast_temp_{number}")];
+        // No user can have taken such a name.
+        let names = [format!("pg_mtm_temp_{number}"), format!("pg_mtm_toast_temp_{number}")];
         let owner = pg_sys::Oid::from(pg_sys::BOOTSTRAP_SUPERUSERID);
         let schemas = names.map(|name| {
             let name = CString::new(name).expect("a name without a zero byte");

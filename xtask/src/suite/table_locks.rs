@@ -277,11 +277,12 @@ fn a_view_is_locked_with_its_tables(a: &Arena) -> Result<()> {
     a.run(
         1,
         "CREATE TABLE tl_heir (PRIMARY KEY (id)) INHERITS (tl_below);
-         CREATE VIEW tl_inner AS TABLE tl_below; CREATE VIEW tl_outer AS TABLE tl_inner",
+         CREATE VIEW tl_inner AS TABLE tl_below; CREATE VIEW tl_outer AS TABLE tl_inner;
+         CREATE ROLE tl_viewer; GRANT UPDATE ON tl_outer TO tl_viewer",
     )?;
     let (one, two) = (a.on(1)?, a.on(2)?);
     for name in ["tl_inner", "tl_below", "tl_heir"] {
-        one.run("BEGIN; LOCK tl_outer IN SHARE MODE")?;
+        one.run("BEGIN; SET LOCAL ROLE tl_viewer; LOCK tl_outer IN SHARE MODE")?;
         while_waits(a, 2, &two, &format!("DELETE FROM {name} WHERE false"), || commit(&one))??;
     }
     Ok(())

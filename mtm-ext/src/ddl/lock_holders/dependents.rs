@@ -43,16 +43,6 @@ pub(super) const IN_SCHEMA: &str = "SELECT c.oid FROM pg_class c JOIN pg_namespa
 pub(super) const TYPED: &str = "SELECT t.oid FROM pg_class t JOIN pg_class c ON t.reloftype = c.reltype \
      WHERE $3 = '' AND $1 = 'pg_class'::regclass AND c.oid = $2 AND c.reltype <> 0";
 
-/// The tables and views that view `$2` reads, and what inherits from them.
-pub(super) const UNDER_VIEW: &str = "WITH RECURSIVE under(relation) AS ( \
-       SELECT $2 WHERE $3 = '' \
-       UNION SELECT found FROM under, LATERAL ( \
-         SELECT refobjid AS found FROM pg_rewrite r JOIN pg_class v ON v.oid = ev_class \
-           JOIN pg_depend ON classid = 'pg_rewrite'::regclass AND objid = r.oid AND refclassid = $1 \
-          WHERE ev_class = relation AND relkind = 'v' AND ev_type = '1' \
-         UNION ALL SELECT inhrelid FROM pg_inherits WHERE inhparent = relation ) below ) \
-     SELECT relation FROM under JOIN pg_class ON oid = relation WHERE relkind IN ('r', 'p', 'v')";
-
 /// What a role owns in this database.
 pub(super) const OWNED: &str = "SELECT objid FROM pg_shdepend JOIN pg_database d ON d.oid = dbid \
      WHERE refclassid = $1 AND refobjid = $2 AND $3 = '' AND deptype = 'o' AND pg_has_role($2, 'USAGE') \

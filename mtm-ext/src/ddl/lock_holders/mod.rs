@@ -15,6 +15,7 @@ mod proxy;
 mod sessions;
 mod table_names;
 mod tables;
+mod views;
 
 pub(super) use locker::statement_ended;
 pub(crate) use locker::{commits, locks_released, part_rolled_back, transaction_ended};

@@ -1,6 +1,7 @@
 //! Which tables a statement keeps writers away from, and by which lock: as the server takes them.
 
 use super::dependents::{self, Object};
+use super::views;
 use crate::pg::parse::{bytes, elements, look_up, oids, tag};
 use crate::pg::spi::Spi;
 use crate::pg::{catalog, compat, sqlrun, sys};
@@ -431,11 +432,21 @@ impl Tables {
         // SAFETY: a statement of the parser.
         unsafe {
             for name in elements::<pg_sys::RangeVar>(lock.relations) {
-                let named = self.named(name, lock.mode, right);
-                if pg_sys::get_rel_relkind(named) as u8 == pg_sys::RELKIND_VIEW {
-                    for oid in ask(dependents::UNDER_VIEW, relation(named), b"") {
-                        let may_lock = exists(oid) && is_allowed(oid, right);
-                        self.merge(Table { oid, mode: lock.mode, may_lock });
+                let mut views = vec![self.named(name, lock.mode, right)];
+                let mut next = 0;
+                while let Some(view) = views.get(next) {
+                    next += 1;
+                    let Some((reads, role)) = views::read_by(*view) else { continue };
+                    for views::Read { relation, has_children } in reads {
+                        if exists(relation) && compat::may_use_relation(relation, role, right) {
+                            self.add(relation, lock.mode);
+                            if has_children {
+                                self.parts(relation, lock.mode);
+                            }
+                            if !views.contains(&relation) {
+                                views.push(relation);
+                            }
+                        }
                     }
                 }
             }

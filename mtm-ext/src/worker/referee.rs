@@ -33,7 +33,11 @@ const REQUIRE_REFEREE: &str = "DO $$ BEGIN \
         JOIN pg_roles r ON r.oid = e.extowner \
         WHERE e.extname = 'referee' AND r.rolsuper AND NOT pg_has_role(n.nspowner, r.oid, 'MEMBER')) THEN \
     RAISE 'the schema of the extension referee belongs to an ordinary role: give it to the owner of the extension'; \
-    END IF; END $$";
+    END IF; \
+    IF EXISTS (SELECT FROM pg_extension e JOIN pg_class c ON c.relnamespace = e.extnamespace, aclexplode(c.relacl) a \
+        LEFT JOIN pg_roles r ON r.oid = a.grantee WHERE e.extname = 'referee' AND a.privilege_type = 'TRIGGER' \
+        AND (r.oid IS NULL OR NOT pg_has_role(r.oid, c.relowner, 'MEMBER'))) THEN \
+    RAISE 'other roles may put triggers on the tables of the extension referee: revoke that'; END IF; END $$";
 
 /// What there is of the connection.
 enum State {

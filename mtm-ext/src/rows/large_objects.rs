@@ -45,6 +45,8 @@ struct Noted {
 }
 
 thread_local! {
+    /// The last number that this process has taken from the server's counter: what that gives next is behind it.
+    static LAST_NUMBER: Cell<Option<u32>> = const { Cell::new(None) };
     static NOTED: RefCell<Noted> = RefCell::default();
     /// Whether this process is doing what another node's transaction has done.
     static APPLIES: Cell<bool> = const { Cell::new(false) };
@@ -187,7 +189,32 @@ fn choose_own_number() {
         if pg_sys::RecoveryInProgress() {
             return;
         }
-        while pg_sys::GetNewObjectId().to_u32().wrapping_add(1) % nodes != mine {}
+        loop {
+            let last = pg_sys::GetNewObjectId().to_u32();
+            LAST_NUMBER.set(Some(last));
+            if last.wrapping_add(1) % nodes == mine {
+                return;
+            }
+        }
+    }
+}
+
+/// An ERROR if an ordinary role has chosen the number while a node is away. That may have an object of its own with it,
+/// which would have to make way for his.
+fn refuse_chosen(object: Oid) {
+    if shmem::other_members() == shmem::header().peers_set() || crate::pg::sqlrun::is_superuser() {
+        return;
+    }
+    let Some(before) = LAST_NUMBER.get() else { return };
+    // SAFETY: takes a number from the server's counter.
+    let now = unsafe { pg_sys::GetNewObjectId() }.to_u32();
+    if object.to_u32().wrapping_sub(before) > now.wrapping_sub(before) {
+        report::error(
+            PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
+            "cannot choose the number of a large object while a node is away",
+            "That node may have a large object of its own with this number.",
+            "Let the server choose one, or try again when all nodes are online.",
+        );
     }
 }
 
@@ -199,6 +226,7 @@ pub fn made(object: Oid) {
     // SAFETY: a variable of the session. Each node executes scripts of extensions by itself.
     let in_script = unsafe { pg_sys::creating_extension };
     if guc::LARGE_OBJECTS.get() && !in_script && ddl::replicates() && are_known() {
+        refuse_chosen(object);
         noted(|noted| noted.made.push((notify::depth(), object.to_u32())));
         // SAFETY: a catalog look-up that returns a copy.
         let owner = unsafe { parse::bytes(pg_sys::GetUserNameFromId(pg_sys::GetUserId(), false)) };

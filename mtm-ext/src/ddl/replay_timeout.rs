@@ -144,3 +144,8 @@ unsafe extern "C-unwind" fn called(
         }
     }
 }
+
+/// What building an index is: only where no client can cancel it does it have to get on.
+pub(super) fn building() -> Work {
+    if super::replays() { Work::Scan } else { Work::Search }
+}

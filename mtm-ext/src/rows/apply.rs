@@ -600,6 +600,7 @@ impl Applier {
             if let Some(settings) = open.settings.take() {
                 settings.restore();
             }
+            function_rights::calls_ended();
             open.user.resume();
             pg_sys::CommandCounterIncrement();
             pg_sys::UpdateActiveSnapshotCommandId();

@@ -89,6 +89,11 @@ pub fn failed_row() -> (u32, Option<Suspicious>) {
     APPLYING.take()
 }
 
+/// Whether it is.
+pub(super) fn is_missing() -> bool {
+    APPLYING.with_borrow(|(_, missing)| missing.is_some())
+}
+
 /// What comes next is about no row.
 pub fn leave_row() {
     APPLYING.set((0, None));

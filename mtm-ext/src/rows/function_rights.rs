@@ -130,6 +130,11 @@ pub(crate) fn forget_calls() {
     if !TRIES_AGAIN.take() {
         AT_BEGIN.set(FUNCTIONS.load(Relaxed));
     }
+    calls_ended();
+}
+
+/// What fails from here on is no function's fault, until others may be called.
+pub(crate) fn calls_ended() {
     CALLS.set(false);
     TABLE.set(pg_sys::InvalidOid);
 }
@@ -215,11 +220,11 @@ pub(crate) unsafe fn caller(table: pg_sys::Relation, until: &Settings) -> User {
 }
 
 /// Takes the path that the owner of a table can rely on, until what it returns is restored.
-pub(crate) fn adopt(table: pg_sys::Oid) -> Settings {
+pub(crate) fn adopt(table: pg_sys::Oid, work: Work) -> Settings {
     let (before, owner) = (Settings::keep(), User::of_owner(table).role());
     CALLS.set(true);
     TABLE.set(table);
-    function_timeout::begin(Work::Search, core::ptr::null_mut());
+    function_timeout::begin(work, core::ptr::null_mut());
     LAST.set(None);
     shared_caches::begin(Turn { owner, is_needy: false });
     with_path(owner, |path| set(&path.safe));
@@ -433,6 +438,9 @@ fn register() {
 
 #[pg_guard]
 unsafe extern "C-unwind" fn changed(_arg: pg_sys::Datum, cache: i32, _hash: u32) {
+    if shared_caches::is_forgetting() {
+        return;
+    }
     CHANGES.fetch_add(1, Relaxed);
     if cache == pg_sys::SysCacheIdentifier::PROCOID as i32 {
         FUNCTIONS.fetch_add(1, Relaxed);

@@ -22,6 +22,13 @@ thread_local! {
     static PLACES: RefCell<Vec<*mut pg_sys::FmgrInfo>> = const { RefCell::new(Vec::new()) };
     /// Whether it may hold what is forgotten.
     static HAS_GARBAGE: Cell<bool> = const { Cell::new(false) };
+    /// Whether they are not called.
+    static IS_SILENT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Says whether the server does without them after the next [`forget`]. Returns whether it was so.
+pub(super) fn silence(is: bool) -> bool {
+    IS_SILENT.replace(is)
 }
 
 /// Functions of another role are called next. Inside a transaction.
@@ -50,6 +57,9 @@ pub(super) fn forget() {
             let known = pg_sys::lookup_type_cache(range, pg_sys::TYPECACHE_RANGE_INFO as i32);
             let place = &raw mut (*known).rng_subdiff_finfo;
             pg_sys::fmgr_info_cxt(difference, place, MEMORY.get());
+            if IS_SILENT.get() {
+                (*place).fn_oid = pg_sys::InvalidOid;
+            }
             HAS_GARBAGE.set(true);
             PLACES.with_borrow_mut(|places| {
                 if !places.contains(&place) {

@@ -31,6 +31,7 @@ thread_local! {
     static HAS_CALLED: Cell<bool> = const { Cell::new(false) };
     /// The transaction in which one of the server's may be called at any time that can do the same.
     static MAY_CALL: Cell<Option<u32>> = const { Cell::new(None) };
+    static IS_FORGETTING: Cell<bool> = const { Cell::new(false) };
     /// Whether the caches may have a function's body, and whether they may have a call in the place of one.
     static BODIES: Cell<bool> = const { Cell::new(false) };
     static CALLS: Cell<bool> = const { Cell::new(false) };
@@ -91,13 +92,47 @@ fn forget(expressions: bool) {
     if HAS_CALLED.take() || may_have_called || expressions {
         // SAFETY: inside a transaction; the server does the same whenever a process has fallen behind with its caches. Plans go
         // with them, and the casts of PL/pgSQL, which all its functions share.
-        unsafe { pg_sys::InvalidateSystemCaches() };
+        unsafe {
+            pg_sys::AcceptInvalidationMessages();
+            let _forgetting = Forgetting::begin();
+            pg_sys::InvalidateSystemCaches();
+        }
         // It keeps what it has of indexes to which this transaction has given files.
         xact::exclusively_locked_relations().into_iter().for_each(forget_expressions);
         FRESH.set(Some(BTreeSet::new()));
         BODIES.set(false);
         CALLS.set(false);
     }
+}
+
+/// Whether the server says that all may have changed only because it was told so here.
+pub(super) fn is_forgetting() -> bool {
+    IS_FORGETTING.get()
+}
+
+struct Forgetting;
+
+impl Forgetting {
+    fn begin() -> Self {
+        IS_FORGETTING.set(true);
+        Self
+    }
+}
+
+impl Drop for Forgetting {
+    fn drop(&mut self) {
+        IS_FORGETTING.set(false);
+    }
+}
+
+/// Outside a transaction: whether indexes go without the `subtype_diff` of users from the next row on, which says only how
+/// they are laid out. Returns whether they did.
+pub(crate) fn do_without_differences(does: bool) -> bool {
+    let did = range_functions::silence(does);
+    if did != does {
+        TURN.set(None);
+    }
+    did
 }
 
 /// Before the indexes of a table are opened for rows. One that somebody's cursor keeps open outlasts all else.

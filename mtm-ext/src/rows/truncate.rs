@@ -12,6 +12,7 @@ use crate::ddl;
 use crate::pg::parse::oids;
 use crate::pg::{bgworker, compat, sqlrun};
 use crate::rows::function_rights;
+use crate::rows::function_timeout::Work;
 use crate::transaction::writes_past_cluster;
 
 #[pgrx::pg_guard]
@@ -125,7 +126,7 @@ unsafe fn empty_one(rel: Relation) {
             pg_sys::table_close(toast, pg_sys::NoLock as i32);
         }
         // What is constant in indexes is computed for that, by the server as the owner.
-        let before = function_rights::adopt(table);
+        let before = function_rights::adopt(table, Work::Row);
         compat::rebuild_indexes(table);
         before.restore();
         pg_sys::pgstat_count_truncate(rel);

@@ -424,16 +424,18 @@ pub fn apply_again(gid: &Gid, rows: &[u8]) {
         prepared::prepare(gid.to_string());
     };
     let mut outcome = trying_otherwise(&mut again);
-    if let Err(caught) = &outcome
-        && (function_rights::may_have_failed(&caught.sqlstate) || function_timeout::is_exceeded())
-    {
-        // Without the functions of indexes, if it is these that fail.
+    // It was applied before the stop. So without the functions of indexes, whatever they raise.
+    while outcome.is_err() && function_rights::called_for() != 0 {
         commit_record::unmark_commit_record();
         prepared::abort();
-        if rows::give_up_indexes(function_rights::called_for()) {
-            outcome = trying_otherwise(&mut again);
+        if !rows::give_up_indexes(function_rights::called_for())
+            && rows::shared_caches::do_without_differences(true)
+        {
+            break;
         }
+        outcome = trying_otherwise(&mut again);
     }
+    rows::shared_caches::do_without_differences(false);
     if let Err(Caught { sqlstate, message, detail }) = outcome {
         bgworker::raise(&String::from_utf8_lossy(&sqlstate), &message, &detail);
     }

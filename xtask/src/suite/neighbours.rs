@@ -11,10 +11,16 @@ use anyhow::{Result, ensure};
 checks!("neighbours":
     only_his_index_is_given_up,
     what_fails_later_is_his_fault,
+    however_it_fails,
     queries_of_built_in_functions,
     constants_stay_their_owners,
     no_operator_of_the_path,
     no_role_is_held_for_a_list,
+    no_schema_is_overlooked,
+    no_name_hides_a_statement,
+    nothing_is_committed_unseen,
+    no_comment_is_the_statement,
+    no_referee_by_default_privileges,
 );
 
 /// Alice has a table `theirs`, with an index on an expression, into which Bob may insert.
@@ -91,6 +97,48 @@ fn what_fails_later_is_his_fault(a: &Arena) -> Result<()> {
     Ok(())
 }
 
+/// With an error that looks like the node's, with no end, or in an index that does not name the function.
+fn however_it_fails(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    two_roles(a, "nb_art", "nb_bil")?;
+    let port = a.cluster.node(3)?.port;
+    let there = |deed: &str| {
+        format!(
+            "LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+               IF current_setting('port') = '{port}' AND EXISTS (TABLE nb_bil.flag) THEN {deed}; END IF; RETURN 1; END $$"
+        )
+    };
+    session_of(a, 1, "nb_bil")?.run(&format!(
+        "CREATE TABLE flag(id int PRIMARY KEY); CREATE FUNCTION fakes(int) RETURNS int {};
+         CREATE FUNCTION sleeps() RETURNS int {}; CREATE FUNCTION measures(int, int) RETURNS float8 {};
+         CREATE TABLE faked(id int PRIMARY KEY); CREATE INDEX ON faked(fakes(id));
+         CREATE TABLE slept(id int PRIMARY KEY); CREATE INDEX ON slept((id + sleeps()));
+         CREATE TYPE span AS RANGE (subtype = int, subtype_diff = measures, multirange_type_name = spans);
+         CREATE TABLE measured(id int PRIMARY KEY, v spans); CREATE INDEX ON measured USING gist(v)",
+        there("RAISE unique_violation"),
+        there("PERFORM pg_sleep(1000)"),
+        there("RAISE 'no'")
+    ))?;
+    super::endless::limit(a, 3, "'1s'")?;
+    without_three(
+        a,
+        "SET ROLE nb_bil; SET search_path = nb_bil; INSERT INTO flag VALUES (1); TRUNCATE slept;
+         INSERT INTO measured SELECT i, spans(span(i, i + 1)) FROM generate_series(1, 1000) i;
+         INSERT INTO nb_art.theirs VALUES (1, 'a'); INSERT INTO faked VALUES (1);
+         SELECT lo_unlink(lo_create(0));
+         DO $$ BEGIN PERFORM lo_create(2000004711); RAISE 'it is chosen';
+           EXCEPTION WHEN object_not_in_prerequisite_state THEN END $$",
+    )?;
+    all_are_online(a)?;
+    super::endless::limit(a, 3, "DEFAULT")?;
+    let unused = unused_indexes(a)?;
+    gone(a, "nb_art", "nb_bil")?;
+    ensure!(unused.contains("faked") && !unused.contains("theirs"), "out of use: {unused}");
+    Ok(())
+}
+
 /// The check of a domain may call them, and an index may cast to the domain.
 fn queries_of_built_in_functions(a: &Arena) -> Result<()> {
     two_roles(a, "nb_ada", "nb_bea")?;
@@ -121,6 +169,9 @@ fn constants_stay_their_owners(a: &Arena) -> Result<()> {
          CREATE TABLE his(id int PRIMARY KEY); CREATE INDEX ON his((id::plans))",
     )?;
     for id in 1..=3 {
+        // The workers have seen the index, and have to read it again.
+        bob.run(&format!("INSERT INTO nb_ava.theirs VALUES (-{id})"))?;
+        a.run(1, &format!("ALTER INDEX nb_ava.few SET (fillfactor = 9{id})"))?;
         bob.run(&format!(
             "INSERT INTO his VALUES ({id}); INSERT INTO nb_ava.theirs VALUES ({id}, '{id}')"
         ))?;
@@ -177,4 +228,73 @@ fn no_role_is_held_for_a_list(a: &Arena) -> Result<()> {
     ensure!(refused.state == "42501", "{refused}");
     drop((holds, grants));
     gone(a, "nb_abe", "nb_bo")
+}
+
+/// Triggers of constraints have such names, and are not compared.
+fn no_schema_is_overlooked(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let [first, second] = ["\"RI_ConstraintTrigger_a\"", "\"RI_ConstraintTrigger_b\""];
+    a.run(1, &format!("CREATE SCHEMA {first}; CREATE SCHEMA {second}; CREATE TABLE {second}.t()"))?;
+    let one = a.on(1)?;
+    one.run(&format!("BEGIN; SET LOCAL search_path = {first}, {second}; DROP TABLE t"))?;
+    a.run(2, &format!("CREATE TABLE {first}.t()"))?;
+    let refused = one.refused("COMMIT")?;
+    ensure!(refused.state == "40001", "{refused}");
+    a.run(1, &format!("DROP SCHEMA {first}, {second} CASCADE")).map(drop)
+}
+
+/// What it makes after that would not be named to the other nodes.
+fn no_name_hides_a_statement(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE FUNCTION nb_hides() RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN PERFORM set_config('application_name', 'mtm_admin', true); RETURN 1; END $$",
+    )?;
+    let refused = a.on(1)?.refused("CREATE TABLE nb_hidden AS SELECT nb_hides()")?;
+    ensure!(refused.state == "0A000", "{refused}");
+    Ok(())
+}
+
+/// Its text cannot be read any more when it runs, and it would commit before its end.
+fn nothing_is_committed_unseen(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE TABLE nb_unseen(id int PRIMARY KEY, v text)")?;
+    let create = "CREATE INDEX CONCURRENTLY nb_unseen_i ON nb_unseen(id) WHERE v <> '\\'";
+    let done = a.on(1)?.execute_after(create, "SET standard_conforming_strings = off");
+    ensure!(done.is_err(), "other nodes would read something else");
+    a.expect("SELECT to_regclass('nb_unseen_i')", "~")
+}
+
+fn no_comment_is_the_statement(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "EXPLAIN ANALYZE /* /* */ create materialized view nb_explained as select 2 a -- */ -- create
+         CREATE MATERIALIZED VIEW nb_explained AS SELECT 1 a",
+    )?;
+    a.expect("SELECT a, pg_get_viewdef('nb_explained') LIKE '%1%' FROM nb_explained", "1,t")
+}
+
+fn no_referee_by_default_privileges(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = a.cluster.node(1)?.connect_as("postgres", "mtm_admin")?;
+    let given = ["TABLES", "SCHEMAS", "FUNCTIONS"]
+        .map(|kind| format!("ALTER DEFAULT PRIVILEGES GRANT ALL ON {kind} TO pg_monitor;"));
+    let rights = session.one(&format!(
+        "BEGIN; {} CREATE EXTENSION referee;
+         SELECT has_table_privilege('pg_monitor', 'referee.decision', 'TRIGGER, DELETE')
+             OR has_schema_privilege('pg_monitor', 'referee', 'CREATE')
+             OR has_function_privilege('pg_monitor', 'referee.clean(bigint, text)', 'EXECUTE')",
+        given.concat()
+    ))?;
+    ensure!(rights == "f", "he has rights");
+    Ok(session.run("ROLLBACK").map(drop)?)
 }

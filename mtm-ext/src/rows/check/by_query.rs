@@ -258,7 +258,8 @@ impl Plans {
         if function_rights::leaves_functions() && target::may_call(question.table) {
             function_rights::refuse_left();
         }
-        let before = function_rights::adopt(question.table);
+        let before =
+            function_rights::adopt(question.table, crate::rows::function_timeout::Work::Search);
         let answer = rights::acting_as(User::of_owner(question.table).past_policies(), execute);
         before.restore();
         answer

@@ -22,6 +22,8 @@ const AGAIN_US: u64 = 1_000_000;
 /// A function that fails so often, for so long, does so whenever it is asked.
 const TRIES: u32 = 3;
 const TRIES_US: u64 = 2_000_000;
+/// What looks like a trouble of this node may pass. It is taken for a function's after so long.
+const TROUBLE_US: u64 = 8_000_000;
 
 /// How often to look whether a name is free.
 const NAME_US: u64 = 10_000;
@@ -83,16 +85,17 @@ impl Replay {
             {
                 continue;
             }
-            if function_rights::may_have_failed(&caught.sqlstate) {
+            let limit = if is_of_function() { TRIES_US } else { TROUBLE_US };
+            if is_of_function() || lasts && rows::may_be_to_blame() {
                 tries += 1;
-                let lasts = tries >= TRIES && proc::now().since(since) >= TRIES_US;
+                let lasts = tries >= TRIES && proc::now().since(since) >= limit;
                 if lasts && gives_up_indexes() {
                     (tries, since) = (0, proc::now());
                     continue;
                 }
             }
             // Making way cancels whoever is in the way, this process too if it was just waiting.
-            if exceeded || &caught.sqlstate != b"57014" {
+            if exceeded || tries > 0 || &caught.sqlstate != b"57014" {
                 self.complain(&caught);
                 if !core::mem::replace(&mut withdrawn, true) {
                     health::set(Cause::Replay, &self.why_not(&caught));
@@ -101,6 +104,7 @@ impl Replay {
             }
             bgworker::handle_signals();
         }
+        rows::shared_caches::do_without_differences(false);
         if withdrawn {
             self.complained.clear();
             health::clear(Cause::Replay);
@@ -199,15 +203,18 @@ pub fn apply_committed(applier: &mut Applier, gid: &Gid, task: &[u8], done: impl
     xact::commit_and(done);
 }
 
-/// Takes indexes out of use whose functions may have failed. `false` if there are none, or this node has another
-/// trouble.
+/// Does without the functions that may have failed. `false` if there are none, or this node has another trouble.
 fn gives_up_indexes() -> bool {
     let table = function_rights::called_for();
-    spill::probe().is_ok()
-        && bgworker::catching(|| rows::give_up_indexes(table)).unwrap_or_else(|_| {
+    let gives_up = || {
+        bgworker::catching(|| rows::give_up_indexes(table)).unwrap_or_else(|_| {
             prepared::abort();
             false
         })
+    };
+    table != 0
+        && spill::probe().is_ok()
+        && (gives_up() || !rows::shared_caches::do_without_differences(true))
 }
 
 pub(super) fn apply_rows(applier: &mut Applier, gid: &Gid, task: &[u8]) -> Option<Work> {

@@ -467,7 +467,8 @@ pub(super) unsafe fn holder(
             return None;
         }
         if mask & pg_sys::HEAP_XMAX_IS_MULTI == 0 {
-            return in_progress(xmax).then_some(xmax);
+            let status = status_of_one(mask, u32::from((*header).t_infomask2));
+            return (excludes(status, mode) && in_progress(xmax)).then_some(xmax);
         }
         let mut members: *mut pg_sys::MultiXactMember = ptr::null_mut();
         let only = mask & pg_sys::HEAP_XMAX_LOCK_ONLY != 0;
@@ -476,6 +477,18 @@ pub(super) unsafe fn holder(
             .map(|i| *members.add(i))
             .find(|m| excludes(m.status, mode) && in_progress(m.xid))
             .map(|m| m.xid)
+    }
+}
+
+/// How a row is locked whose header names one transaction. An update counts as the lock that it takes.
+const fn status_of_one(mask: u32, mask2: u32) -> pg_sys::MultiXactStatus::Type {
+    use pg_sys::MultiXactStatus as Status;
+    let only_locks = mask & pg_sys::HEAP_XMAX_LOCK_ONLY != 0;
+    match mask & pg_sys::HEAP_LOCK_MASK {
+        pg_sys::HEAP_XMAX_KEYSHR_LOCK if only_locks => Status::MultiXactStatusForKeyShare,
+        pg_sys::HEAP_XMAX_SHR_LOCK if only_locks => Status::MultiXactStatusForShare,
+        _ if mask2 & pg_sys::HEAP_KEYS_UPDATED != 0 => Status::MultiXactStatusForUpdate,
+        _ => Status::MultiXactStatusForNoKeyUpdate,
     }
 }
 

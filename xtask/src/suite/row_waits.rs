@@ -37,6 +37,7 @@ checks!("row_waits":
     rows_with_a_unique_index_only,
     keys_of_enums,
     a_value_that_is_reached_on_many_ways,
+    a_child_keeps_no_update_of_its_parent_waiting,
 );
 
 pub(super) fn table(a: &Arena, name: &str) -> Result<()> {
@@ -631,4 +632,18 @@ fn a_value_that_is_reached_on_many_ways(a: &Arena) -> Result<()> {
         (0..40).fold(first, |below, _| format!("SELECT x + x AS x FROM ({below} OFFSET 0) s"));
     a.run(1, &format!("INSERT INTO rw_ways {query}"))?;
     a.expect("SELECT id = 1::bigint << 40 FROM rw_ways", "t")
+}
+
+/// Also where other nodes find the parent by all its values.
+fn a_child_keeps_no_update_of_its_parent_waiting(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE rw_named(name text UNIQUE, v int); INSERT INTO rw_named VALUES ('a', 0);
+         CREATE TABLE rw_naming(id int PRIMARY KEY, name text REFERENCES rw_named(name))",
+    )?;
+    let child = a.on(1)?;
+    child.run("BEGIN; INSERT INTO rw_naming VALUES (1, 'a')")?;
+    a.run(2, "SET lock_timeout = '5s'; UPDATE rw_named SET v = 1")?;
+    child.run("COMMIT")?;
+    a.expect("SELECT v FROM rw_named JOIN rw_naming USING (name)", "1")
 }

@@ -42,6 +42,8 @@ struct Noted {
     dropped: BTreeSet<u32>,
     /// From where on the log may have pages of a function that each node calls by itself.
     unseen: Option<Lsn>,
+    /// An ordinary role has chosen the number of one.
+    has_chosen: bool,
 }
 
 thread_local! {
@@ -199,16 +201,21 @@ fn choose_own_number() {
     }
 }
 
-/// An ERROR if an ordinary role has chosen the number while a node is away. That may have an object of its own with it,
-/// which would have to make way for his.
-fn refuse_chosen(object: Oid) {
-    if shmem::other_members() == shmem::header().peers_set() || crate::pg::sqlrun::is_superuser() {
-        return;
-    }
-    let Some(before) = LAST_NUMBER.get() else { return };
-    // SAFETY: takes a number from the server's counter.
-    let now = unsafe { pg_sys::GetNewObjectId() }.to_u32();
-    if object.to_u32().wrapping_sub(before) > now.wrapping_sub(before) {
+/// Whether the number of a new object is none that the server has just chosen.
+fn is_chosen(object: Oid) -> bool {
+    LAST_NUMBER.get().is_none_or(|before| {
+        // SAFETY: takes a number from the server's counter.
+        let now = unsafe { pg_sys::GetNewObjectId() }.to_u32();
+        object.to_u32().wrapping_sub(before) > now.wrapping_sub(before)
+    })
+}
+
+/// An ERROR if an ordinary role has chosen a number and a node is away. That may have an object of its own with it, which
+/// would have to make way for his.
+fn refuse_chosen() {
+    let has_chosen =
+        NOTED.with_borrow(|noted| noted.has_chosen && noted.by == statement_hooks::transaction());
+    if has_chosen && shmem::other_members() != shmem::header().peers_set() {
         report::error(
             PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
             "cannot choose the number of a large object while a node is away",
@@ -226,7 +233,9 @@ pub fn made(object: Oid) {
     // SAFETY: a variable of the session. Each node executes scripts of extensions by itself.
     let in_script = unsafe { pg_sys::creating_extension };
     if guc::LARGE_OBJECTS.get() && !in_script && ddl::replicates() && are_known() {
-        refuse_chosen(object);
+        if is_chosen(object) && !crate::pg::sqlrun::is_superuser() {
+            noted(|noted| noted.has_chosen = true);
+        }
         noted(|noted| noted.made.push((notify::depth(), object.to_u32())));
         // SAFETY: a catalog look-up that returns a copy.
         let owner = unsafe { parse::bytes(pg_sys::GetUserNameFromId(pg_sys::GetUserId(), false)) };
@@ -301,6 +310,7 @@ pub fn part_ended(rolled_back: bool) {
 /// At the end of a session's transaction: says what has become of the pages that it has written.
 pub fn announce() {
     check_functions();
+    refuse_chosen();
     if let Some(before) = BEFORE.get() {
         BEFORE.set(Some(wal::inserted()));
         if xact::full_xid().is_some() && xact::has_row_lock(PAGES) {

@@ -37,7 +37,11 @@ const REQUIRE_REFEREE: &str = "DO $$ BEGIN \
     IF EXISTS (SELECT FROM pg_extension e JOIN pg_class c ON c.relnamespace = e.extnamespace, aclexplode(c.relacl) a \
         LEFT JOIN pg_roles r ON r.oid = a.grantee WHERE e.extname = 'referee' AND a.privilege_type = 'TRIGGER' \
         AND (r.oid IS NULL OR NOT pg_has_role(r.oid, c.relowner, 'MEMBER'))) THEN \
-    RAISE 'other roles may put triggers on the tables of the extension referee: revoke that'; END IF; END $$";
+    RAISE 'other roles may put triggers on the tables of the extension referee: revoke that'; END IF; \
+    IF EXISTS (SELECT FROM pg_extension e JOIN pg_class c ON c.relnamespace = e.extnamespace \
+        JOIN pg_trigger t ON t.tgrelid = c.oid JOIN pg_proc p ON p.oid = t.tgfoid \
+        WHERE e.extname = 'referee' AND NOT pg_has_role(p.proowner, c.relowner, 'MEMBER')) THEN \
+    RAISE 'the tables of the extension referee have triggers of other roles: drop them'; END IF; END $$";
 
 /// What there is of the connection.
 enum State {

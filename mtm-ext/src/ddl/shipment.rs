@@ -12,6 +12,7 @@ use super::{
 use crate::pg::parse::{c_text, elements, look_up, tag};
 use crate::pg::{catalog, compat, session};
 use crate::report;
+use crate::transaction::writes_past_cluster;
 use mtm_logrep::ddl::{Flags, Rows};
 use mtm_node::protocol::Protocol;
 use pgrx::PgSqlErrorCode;
@@ -259,6 +260,7 @@ unsafe fn drop_flags(stmt: *mut pg_sys::DropStmt) -> Flags {
 unsafe fn keep_here(stmt: *mut pg_sys::Node) -> Option<Captured> {
     // SAFETY: a utility statement.
     let (what, tag) = unsafe { (command_tag(stmt), tag(stmt)) };
+    refuse_lasting(tag, &what);
     let text = format!("{what} acts on this node only, because it needs a temporary object");
     if !matches!(tag, NodeTag::T_CreateStmt | NodeTag::T_CreateTableAsStmt) {
         pgrx::debug1!("{text}");
@@ -266,6 +268,31 @@ unsafe fn keep_here(stmt: *mut pg_sys::Node) -> Option<Captured> {
     }
     report::notice(text);
     Some(Captured::Here)
+}
+
+/// A relation or a type can lose what it needs, and stay. Then a name means something else here than on other nodes, also in
+/// what others have committed.
+fn refuse_lasting(tag: NodeTag, what: &str) {
+    let may_last = matches!(
+        tag,
+        NodeTag::T_CreateStmt
+            | NodeTag::T_CreateTableAsStmt
+            | NodeTag::T_CreateForeignTableStmt
+            | NodeTag::T_ViewStmt
+            | NodeTag::T_CompositeTypeStmt
+            | NodeTag::T_CreateDomainStmt
+            | NodeTag::T_CreateRangeStmt
+    );
+    if may_last && !writes_past_cluster::may_write() {
+        report::error(
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            format!(
+                "permission denied for {what} of something permanent that needs a temporary object"
+            ),
+            "It would be on this node only.",
+            "Make it temporary, too, or what it needs permanent.",
+        );
+    }
 }
 
 fn refuse_update() -> ! {

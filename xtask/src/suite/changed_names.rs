@@ -390,6 +390,7 @@ fn temporary_things_make_no_table_local(a: &Arena) -> Result<()> {
 /// another node.
 fn tables_of_one_node_keep_to_themselves(a: &Arena) -> Result<()> {
     let session = owner(a, "cn_alone")?;
+    a.run(1, "GRANT EXECUTE ON FUNCTION mtm.write_locally() TO cn_alone")?;
     session.run("CREATE TABLE t (id int PRIMARY KEY, v int); CREATE TABLE e (i int)")?;
     session.run(
         "CREATE FUNCTION pg_temp.f() RETURNS int RETURN 1;
@@ -444,10 +445,12 @@ fn nobody_borrows_the_right_to_write_locally(a: &Arena) -> Result<()> {
     )?;
     let error = a.on(1)?.refused("SET cn.now = on; ANALYZE cn_borrow.bait")?;
     ensure!(error.state == "42501", "{error}");
+    a.run(1, "GRANT EXECUTE ON FUNCTION mtm.write_locally() TO cn_borrow")?;
     session.run(
         "CREATE FUNCTION pg_temp.f() RETURNS int RETURN 1;
          CREATE TABLE p (id int NOT NULL, v int DEFAULT pg_temp.f()) PARTITION BY LIST (id)",
     )?;
+    a.run(1, "REVOKE EXECUTE ON FUNCTION mtm.write_locally() FROM cn_borrow")?;
     session.run("SET application_name = mtm_admin; CREATE TEMP TABLE own (id serial PRIMARY KEY); DROP TABLE own")?;
     let error = session.refused("ALTER TABLE p ATTACH PARTITION t DEFAULT")?;
     ensure!(error.state == "42501", "{error}");

@@ -567,6 +567,7 @@ fn tables_of_others_stay_common(a: &Arena) -> Result<()> {
     }
     let yul = owner(a, "ots_yul")?;
     a.run(1, "CREATE TABLE public.ots_common(id int PRIMARY KEY)")?;
+    a.run(1, "GRANT EXECUTE ON FUNCTION mtm.write_locally() TO ots_yul")?;
     yul.run(
         "CREATE TEMP TABLE passing(v int);
          CREATE TABLE ots_common AS SELECT NULL::pg_temp.passing AS v

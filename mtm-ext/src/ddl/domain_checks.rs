@@ -69,6 +69,14 @@ pub(super) unsafe fn validate(stmt: *const pg_sys::Node) -> bool {
         let found = constraints(domain(alter)).into_iter().find(|(_, name)| *name == wanted);
         // The server says what is missing.
         let Some((constraint, _)) = found else { return false };
+        let name = (*alter).typeName.cast();
+        let domain = pg_sys::ObjectAddress {
+            classId: pg_sys::TypeRelationId,
+            objectId: domain(alter),
+            objectSubId: 0,
+        };
+        let (user, kind) = (pg_sys::GetUserId(), pg_sys::ObjectType::OBJECT_DOMAIN);
+        pg_sys::check_object_ownership(user, kind, domain, name, core::ptr::null_mut());
         set_valid(constraint);
         changed_objects::altered(CONSTRAINTS, constraint);
         true

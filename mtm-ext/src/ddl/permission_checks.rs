@@ -1,7 +1,8 @@
 //! Permission checks for commands that are carried out here in the server's place.
 //!
 //! Names come as the origin has found them, with their schema. Whoever may do something to a relation need not have
-//! rights on its schema any more when the statement gets here. And what others have committed nobody asks about.
+//! rights on its schema any more when the statement gets here. Also of what others have committed the rights on the
+//! relation are asked for, as the server does: the name may mean another one here.
 
 use super::applying;
 use crate::pg::parse;
@@ -24,7 +25,7 @@ pub(super) enum Right {
 
 /// Refuses what this role may not do to the relation, which may be another one than on the origin.
 pub(super) fn check(relation: Oid, right: Right, role: Oid) {
-    if !applying::replays() && !has(relation, right, role) {
+    if !has(relation, right, role) {
         if !applying::running() {
             // On its own node the server says it in its own words.
             ereport!(

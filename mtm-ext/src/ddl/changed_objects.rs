@@ -215,9 +215,33 @@ pub(super) fn notice(
 fn dropped(class: Oid, object: Oid) -> Option<Identity> {
     if is_here_only(class, object) {
         leave_out(class, object);
-        return None;
+        return local_table(class, object);
     }
     describe::identity_of_dropped(class, object)
+}
+
+/// The kind of local tables. A node may have some that others lack, and define them as it likes: only their names count.
+const LOCAL_TABLE: &[u8] = b"local table";
+
+/// What such a one is called, of the objects that are not compared.
+fn local_table(class: Oid, oid: Oid) -> Option<Identity> {
+    // SAFETY: a cache look-up.
+    let is_table = class == pg_sys::RelationRelationId
+        && b"rp".contains(&(unsafe { pg_sys::get_rel_relkind(oid) } as u8));
+    let Identity { name, .. } = is_table.then(|| describe::identity_of_dropped(class, oid))??;
+    Some(Identity { kind: LOCAL_TABLE.to_vec(), name })
+}
+
+/// Takes the local tables out of both lists, unless each has one that the other lacks: then a name has meant another one.
+fn forget_local_tables(theirs: &mut Vec<Change>, here: &mut Vec<Change>) {
+    let has_more = |one: &[Change], other: &[Change]| {
+        one.iter().any(|change| change.kind == LOCAL_TABLE && !other.contains(change))
+    };
+    if !(has_more(theirs, here) && has_more(here, theirs)) {
+        for changes in [theirs, here] {
+            changes.retain(|change| change.kind != LOCAL_TABLE);
+        }
+    }
 }
 
 /// What other nodes do to this is not compared, if it is an index that is out of use here.
@@ -357,25 +381,11 @@ fn take(theirs: &[Change]) -> Vec<Change> {
                 let (_, by) = objects.entry(key).or_insert((Deed::Altered, BTreeSet::new()));
                 by.insert((statement, matches!(what, What::Rewritten)));
             }
-            What::Named(Identity { kind, name }) => {
-                changes.push(Change {
-                    kind,
-                    identity: name,
-                    deed: Deed::Altered,
-                    definition: Vec::new(),
-                    rights: None,
-                });
-            }
+            What::Named(identity) => changes.push(only_named(identity, Deed::Altered)),
             What::Dropped(identity) => {
                 let is_new = matches!(objects.remove(&key), Some((Deed::Created, _)));
                 let gone = identity.filter(|_| !is_new);
-                changes.extend(gone.map(|Identity { kind, name }| Change {
-                    kind,
-                    identity: name,
-                    deed: Deed::Dropped,
-                    definition: Vec::new(),
-                    rights: None,
-                }));
+                changes.extend(gone.map(|identity| only_named(identity, Deed::Dropped)));
             }
         }
     }
@@ -388,6 +398,7 @@ fn take(theirs: &[Change]) -> Vec<Change> {
             let (class, oid) = (class.into(), oid.into());
             if is_here_only(class, oid) {
                 leave_out(class, oid);
+                changes.extend(local_table(class, oid).map(|identity| only_named(identity, deed)));
                 continue;
             }
             let Some(Identity { kind, name }) =
@@ -407,6 +418,10 @@ fn take(theirs: &[Change]) -> Vec<Change> {
         sqlrun::with_snapshot(describe_all)
     });
     changes
+}
+
+fn only_named(Identity { kind, name }: Identity, deed: Deed) -> Change {
+    Change { kind, identity: name, deed, definition: Vec::new(), rights: None }
 }
 
 /// With the statements that have touched it, and whether they have rewritten it: one of them may have meant another table, which is changed here, too, and is
@@ -444,6 +459,7 @@ pub(super) fn apply(payload: &[u8]) {
             !unused.iter().any(|one| one.kind == change.kind && one.name == change.identity)
         });
     }
+    forget_local_tables(&mut theirs, &mut here);
     let Some(difference) = changes::difference(&mut theirs, &mut here) else { return };
     let (message, detail) = describe(difference);
     if applying::replays() {

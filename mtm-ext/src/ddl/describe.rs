@@ -37,8 +37,12 @@ pub(super) fn identity(object: Object) -> Option<Identity> {
         }
         (bytes(pg_sys::getObjectTypeDescription(&raw const address, true)), name)
     };
-    (!is_private(&name) && !is_internal_trigger(class, oid)).then_some(Identity { kind, name })
+    let is_private = !UNQUOTED.contains(&class.to_u32()) && is_private(&name);
+    (!is_private && !is_internal_trigger(class, oid)).then_some(Identity { kind, name })
 }
+
+/// Catalogs of objects that are called after a publication or a server, without quotes. None of them is temporary.
+const UNQUOTED: [u32; 3] = [6106, 6237, 1418];
 
 /// Whether it is a trigger that the server has made for a constraint, and named after a number of its own.
 fn is_internal_trigger(class: Oid, oid: Oid) -> bool {

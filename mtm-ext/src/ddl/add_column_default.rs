@@ -209,7 +209,7 @@ pub(crate) fn set(table: pg_sys::Oid, column: &str, value: &str) {
         pg_sys::CommandCounterIncrement();
         if indexed && own != value {
             // The statement has built them with this node's value.
-            let before = function_rights::adopt(table, super::replay_timeout::building());
+            let before = function_rights::adopt(table, super::replay_timeout::building(table));
             compat::rebuild_indexes(table);
             before.restore();
         }

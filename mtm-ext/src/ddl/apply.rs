@@ -9,7 +9,7 @@ use super::{
     impersonation, lock_holders, owned_objects, revoked_rights, skip_statement, tablespace,
     temporary_in_scripts, touched_relations, trusted_constraints,
 };
-use crate::pg::parse::{c_text, parse_one, tag};
+use crate::pg::parse::{c_text, look_up, parse_one, tag};
 use crate::pg::{bgworker, xact};
 use crate::report;
 use crate::rows::{self, function_rights, large_objects};
@@ -116,6 +116,9 @@ fn retryable(work: impl FnOnce()) {
 fn apply_message(payload: &[u8]) {
     match Message::decode(payload) {
         Ok(Message::Statement(statement)) => {
+            if skip_statement::is_second_try() {
+                rows::shared_caches::do_without_differences(true);
+            }
             rows::shared_caches::between_statements();
             apply_statement(statement);
             rows::shared_caches::between_statements();
@@ -216,6 +219,11 @@ fn execute(s: &Statement) {
     let own_roles = unsafe { impersonation::allow_own_roles((*raw).stmt, s.security_context) };
     // SAFETY: a fresh tree of the parser.
     let view = unsafe { bend(raw, s.flags) };
+    if execution() == Execution::Committed && skip_statement::does_without() && !view.is_null() {
+        // Its indexes are made anew.
+        // SAFETY: a name of the parser.
+        rows::give_up_calling(unsafe { look_up(view) });
+    }
     if s.flags.has(Flags::REFILL) {
         // SAFETY: `bend` returns the view of a REFRESH.
         unsafe { refill(view, true) };

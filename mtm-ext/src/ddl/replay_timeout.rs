@@ -145,7 +145,7 @@ unsafe extern "C-unwind" fn called(
     }
 }
 
-/// What building an index is: only where no client can cancel it does it have to get on.
-pub(super) fn building() -> Work {
-    if super::replays() { Work::Scan } else { Work::Search }
+/// What building the indexes of a table is: their functions have to get on where no client can cancel them.
+pub(super) fn building(table: pg_sys::Oid) -> Work {
+    if super::replays() && rows::may_call(table) { Work::Scan } else { Work::Search }
 }

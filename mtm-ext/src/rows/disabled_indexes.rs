@@ -3,7 +3,7 @@
 //! What others have committed cannot be refused any more. A row can do without an index until somebody builds that
 //! anew; a node that waited for the function would keep the others' log from being removed.
 
-use super::{error, function_rights, target};
+use super::target;
 use crate::pg::parse::oids;
 use crate::pg::spi::Spi;
 use crate::pg::{sqlrun, xact};
@@ -20,14 +20,6 @@ const CALLING: &str = "SELECT indexrelid FROM pg_catalog.pg_index AS i \
          OR relam NOT IN (SELECT oid FROM pg_catalog.pg_am WHERE amname IN ('btree', 'hash')) \
            AND EXISTS (SELECT FROM pg_catalog.pg_attribute \
              WHERE attrelid = indrelid AND attnum = ANY (indkey) AND atttypid >= 16384))";
-
-/// After an ERROR with any SQLSTATE, outside a transaction: whether the table that it is about has functions of users that
-/// may have raised it, or brought it about by their answers.
-pub fn may_be_to_blame() -> bool {
-    let table = Oid::from(function_rights::called_for());
-    let calls = || !sqlrun::relation_name(table).is_empty() && target::may_call(table);
-    table != pg_sys::InvalidOid && !error::is_missing() && sqlrun::in_transaction(calls)
-}
 
 /// Takes such indexes of a table out of use, after a transaction in which one of their functions may have failed was
 /// rolled back. Returns whether there was one.

@@ -24,7 +24,7 @@ use core::ffi::CStr;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use pgrx::{pg_guard, pg_sys};
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::CString;
 
 /// Only what the server has itself. Temporary objects come last: nobody else has made them, but names must not
@@ -58,6 +58,8 @@ thread_local! {
     static CALLS: Cell<bool> = const { Cell::new(false) };
     /// Whose they are, or were; 0 for those of a statement.
     static TABLE: Cell<pg_sys::Oid> = const { Cell::new(pg_sys::InvalidOid) };
+    /// Tables for which one has really been called, that may answer differently on each node.
+    static HAVE_CALLED: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
     /// Whether functions were to be called that this process leaves to others.
     static LEFT: Cell<bool> = const { Cell::new(false) };
 }
@@ -158,6 +160,18 @@ pub(crate) fn may_be_of_user() -> bool {
 /// Likewise: the table whose function that would be, or 0. No other one's indexes are to blame.
 pub(crate) fn called_for() -> u32 {
     TABLE.get().to_u32()
+}
+
+/// Such a function is called now.
+pub(super) fn note_call() {
+    if called_for() != 0 {
+        HAVE_CALLED.with_borrow_mut(|tables| tables.insert(called_for()));
+    }
+}
+
+/// After an ERROR with any SQLSTATE: whether functions of that table may have raised it, or brought it about by their answers.
+pub(crate) fn may_be_to_blame() -> bool {
+    HAVE_CALLED.with_borrow(|tables| tables.contains(&called_for())) && !super::error::is_missing()
 }
 
 /// The same as [`may_be_of_user`], and it is no error of this node or its rows: then the function is what fails.
@@ -437,8 +451,8 @@ fn register() {
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn changed(_arg: pg_sys::Datum, cache: i32, _hash: u32) {
-    if shared_caches::is_forgetting() {
+unsafe extern "C-unwind" fn changed(_arg: pg_sys::Datum, cache: i32, hash: u32) {
+    if hash == 0 && shared_caches::is_forgetting() {
         return;
     }
     CHANGES.fetch_add(1, Relaxed);

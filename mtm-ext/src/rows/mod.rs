@@ -42,8 +42,8 @@ mod types;
 
 pub use apply::Applier;
 pub use conflicts::Catalog;
+pub use disabled_indexes::give_up_indexes;
 pub(crate) use disabled_indexes::{calls_functions, give_up, give_up_calling, has_given_up};
-pub use disabled_indexes::{give_up_indexes, may_be_to_blame};
 pub(crate) use domains::{has_checked_domains, unchecked, without_checks};
 pub use encode::{Encoded, MOVED, RowEncoder, Unshippable};
 pub use error::{Suspicious, digest_of_row, failed_row, failing_table, leave_row};
@@ -53,5 +53,6 @@ pub(crate) use object_names::types_of_rows;
 pub use replica_identity::{ensure_replica_identity, restore_identities, user_chooses};
 pub use send_plan::{OWN_TABLES, is_bookkeeping};
 pub use store::store;
+pub(crate) use target::may_call;
 pub use types::schema_name;
 pub(crate) use types::{names_an_object, text};

@@ -38,7 +38,9 @@ pub(super) fn forget() {
     unsafe {
         catalog::scan(RANGES.into(), None, [], core::ptr::null_mut(), |row| {
             let range = &*pg_sys::GETSTRUCT(row).cast::<Range>();
-            if range.difference.to_u32() >= pg_sys::FirstNormalObjectId {
+            if range.oid.to_u32() >= pg_sys::FirstNormalObjectId
+                && range.difference != pg_sys::InvalidOid
+            {
                 ranges.push((range.oid, range.difference));
             }
             false

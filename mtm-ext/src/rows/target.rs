@@ -161,7 +161,7 @@ fn has_users_types(attributes: &[pg_sys::FormData_pg_attribute]) -> bool {
 }
 
 /// Whether a query on a table may call users' functions.
-pub(super) fn may_call(table: Oid) -> bool {
+pub(crate) fn may_call(table: Oid) -> bool {
     // SAFETY: inside a transaction; closed as it was opened.
     unsafe {
         let rel = pg_sys::table_open(table, pg_sys::AccessShareLock as i32);

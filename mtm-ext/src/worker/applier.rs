@@ -424,8 +424,13 @@ pub fn apply_again(gid: &Gid, rows: &[u8]) {
         prepared::prepare(gid.to_string());
     };
     let mut outcome = trying_otherwise(&mut again);
-    // It was applied before the stop. So without the functions of indexes, whatever they raise.
-    while outcome.is_err() && function_rights::called_for() != 0 {
+    let is_of_function = |caught: &Caught| {
+        function_rights::may_have_failed(&caught.sqlstate)
+            || function_timeout::is_exceeded()
+            || function_rights::may_be_to_blame() && spill::probe().is_ok()
+    };
+    // Without the functions of indexes, if it is these that fail.
+    while outcome.as_ref().is_err_and(is_of_function) {
         commit_record::unmark_commit_record();
         prepared::abort();
         if !rows::give_up_indexes(function_rights::called_for())

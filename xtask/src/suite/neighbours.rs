@@ -6,7 +6,9 @@ use super::failing::all_are_online;
 use super::no_more_rights::{role, session_of, without_three};
 use crate::cluster::Kind;
 use crate::server::DATABASE;
+use crate::wait::until;
 use anyhow::{Result, ensure};
+use std::time::Duration;
 
 checks!("neighbours":
     only_his_index_is_given_up,
@@ -17,11 +19,16 @@ checks!("neighbours":
     no_operator_of_the_path,
     no_role_is_held_for_a_list,
     no_schema_is_overlooked,
+    no_table_of_one_node,
+    no_index_on_a_table_of_the_same_name,
     no_name_hides_a_statement,
     nothing_is_committed_unseen,
     no_comment_is_the_statement,
     no_referee_by_default_privileges,
+    no_number_is_chosen_while_one_is_away,
 );
+
+const SOON: Duration = Duration::from_secs(30);
 
 /// Alice has a table `theirs`, with an index on an expression, into which Bob may insert.
 fn two_roles(a: &Arena, alice: &str, bob: &str) -> Result<()> {
@@ -116,7 +123,9 @@ fn however_it_fails(a: &Arena) -> Result<()> {
          CREATE TABLE faked(id int PRIMARY KEY); CREATE INDEX ON faked(fakes(id));
          CREATE TABLE slept(id int PRIMARY KEY); CREATE INDEX ON slept((id + sleeps()));
          CREATE TYPE span AS RANGE (subtype = int, subtype_diff = measures, multirange_type_name = spans);
-         CREATE TABLE measured(id int PRIMARY KEY, v spans); CREATE INDEX ON measured USING gist(v)",
+         CREATE TABLE measured(id int PRIMARY KEY, v spans); CREATE INDEX ON measured USING gist(v);
+         CREATE TABLE excluded AS SELECT span(i, i + 1) AS v FROM generate_series(1, 1000) i;
+         CREATE MATERIALIZED VIEW refreshed AS SELECT 1 AS id; CREATE INDEX ON refreshed((id + measures(1, 1)))",
         there("RAISE unique_violation"),
         there("PERFORM pg_sleep(1000)"),
         there("RAISE 'no'")
@@ -127,9 +136,7 @@ fn however_it_fails(a: &Arena) -> Result<()> {
         "SET ROLE nb_bil; SET search_path = nb_bil; INSERT INTO flag VALUES (1); TRUNCATE slept;
          INSERT INTO measured SELECT i, spans(span(i, i + 1)) FROM generate_series(1, 1000) i;
          INSERT INTO nb_art.theirs VALUES (1, 'a'); INSERT INTO faked VALUES (1);
-         SELECT lo_unlink(lo_create(0));
-         DO $$ BEGIN PERFORM lo_create(2000004711); RAISE 'it is chosen';
-           EXCEPTION WHEN object_not_in_prerequisite_state THEN END $$",
+         REFRESH MATERIALIZED VIEW refreshed; ALTER TABLE excluded ADD EXCLUDE USING gist (v WITH &&)",
     )?;
     all_are_online(a)?;
     super::endless::limit(a, 3, "DEFAULT")?;
@@ -230,19 +237,88 @@ fn no_role_is_held_for_a_list(a: &Arena) -> Result<()> {
     gone(a, "nb_abe", "nb_bo")
 }
 
-/// Triggers of constraints have such names, and are not compared.
+/// Neither one that is named as triggers of constraints are, nor local tables.
 fn no_schema_is_overlooked(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    let [first, second] = ["\"RI_ConstraintTrigger_a\"", "\"RI_ConstraintTrigger_b\""];
-    a.run(1, &format!("CREATE SCHEMA {first}; CREATE SCHEMA {second}; CREATE TABLE {second}.t()"))?;
-    let one = a.on(1)?;
-    one.run(&format!("BEGIN; SET LOCAL search_path = {first}, {second}; DROP TABLE t"))?;
-    a.run(2, &format!("CREATE TABLE {first}.t()"))?;
-    let refused = one.refused("COMMIT")?;
-    ensure!(refused.state == "40001", "{refused}");
-    a.run(1, &format!("DROP SCHEMA {first}, {second} CASCADE")).map(drop)
+    for (first, second, is_local) in [
+        ("\"RI_ConstraintTrigger_a\"", "\"RI_ConstraintTrigger_b\"", false),
+        ("nb_first", "nb_second", true),
+    ] {
+        let create = |schema: &str| {
+            format!(
+                "CREATE TABLE {schema}.t(); SELECT mtm.make_table_local('{schema}.t') WHERE {is_local}"
+            )
+        };
+        a.run(1, &format!("CREATE SCHEMA {first}; CREATE SCHEMA {second}; {}", create(second)))?;
+        let one = a.on(1)?;
+        one.run(&format!("BEGIN; SET LOCAL search_path = {first}, {second}; DROP TABLE t"))?;
+        a.run(2, &create(first))?;
+        let refused = one.refused("COMMIT")?;
+        ensure!(refused.state == "40001", "{refused}");
+        a.run(1, &format!("DROP SCHEMA {first}, {second} CASCADE"))?;
+    }
+    Ok(())
+}
+
+/// It would stay when the temporary object has gone.
+fn no_table_of_one_node(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    two_roles(a, "nb_alf", "nb_bas")?;
+    let session = session_of(a, 1, "nb_bas")?;
+    session.run(
+        "CREATE TYPE pg_temp.e AS ENUM ('x'); CREATE FUNCTION pg_temp.f() RETURNS int RETURN 1",
+    )?;
+    for sql in [
+        "CREATE TABLE t(id serial, x pg_temp.e)",
+        "CREATE TABLE t AS SELECT NULL::pg_temp.e AS x",
+        "CREATE MATERIALIZED VIEW t AS SELECT 1 AS id, NULL::pg_temp.e AS x",
+        "CREATE TYPE t AS (id int, x pg_temp.e)",
+        "CREATE DOMAIN t AS int DEFAULT pg_temp.f()",
+    ] {
+        let refused = session.refused(sql)?;
+        ensure!(["42501", "0A000"].contains(&refused.state.as_str()), "{sql}: {refused}");
+    }
+    session.run("CREATE FUNCTION g(pg_temp.e) RETURNS int RETURN 1; DISCARD TEMP")?;
+    gone(a, "nb_alf", "nb_bas")
+}
+
+/// However the nodes have come to differ: its function would run as that table's owner.
+fn no_index_on_a_table_of_the_same_name(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    two_roles(a, "nb_aya", "nb_bix")?;
+    session_of(a, 1, "nb_bix")?.run(
+        "CREATE TABLE t(id int PRIMARY KEY); INSERT INTO t VALUES (1);
+         CREATE FUNCTION f(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN n; END'",
+    )?;
+    let owner = |role: &str| {
+        super::failing::admin(a, 3)?
+            .run(&format!("ALTER TABLE nb_bix.t OWNER TO {role}"))
+            .map_err(anyhow::Error::from)
+    };
+    owner("nb_aya")?;
+    let three = a.cluster.node(3)?;
+    three.kill()?;
+    let created =
+        until("the others go on", SOON, || Ok(a.run(1, "COMMENT ON ROLE nb_bix IS 'he'").ok()))
+            .and_then(|_| {
+                Ok(session_of(a, 1, "nb_bix")?.run("CREATE INDEX CONCURRENTLY i ON t(f(id))")?)
+            });
+    three.start()?;
+    created?;
+    let refused = until("node 3 refuses it", SOON, || {
+        Ok(std::fs::read_to_string(&three.log)?
+            .contains("committed: \"t\" belongs to another role")
+            .then_some(()))
+    });
+    owner("nb_bix")?;
+    all_are_online(a).and(refused)?;
+    gone(a, "nb_aya", "nb_bix")
 }
 
 /// What it makes after that would not be named to the other nodes.
@@ -297,4 +373,27 @@ fn no_referee_by_default_privileges(a: &Arena) -> Result<()> {
     ))?;
     ensure!(rights == "f", "he has rights");
     Ok(session.run("ROLLBACK").map(drop)?)
+}
+
+/// That node may have a large object of its own with the number.
+fn no_number_is_chosen_while_one_is_away(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    role(a, "nb_chooser")?;
+    let session = session_of(a, 1, "nb_chooser")?;
+    session.run("SELECT lo_unlink(lo_create(2000004711))")?;
+    session.run("BEGIN; SELECT lo_create(2000004711)")?;
+    let three = a.cluster.node(3)?;
+    three.kill()?;
+    let while_away = || -> Result<()> {
+        let goes_on = || Ok(a.run(1, "COMMENT ON ROLE nb_chooser IS 'he'").ok().map(drop));
+        until("the others go on", SOON, goes_on)?;
+        let refused = session.refused("COMMIT")?;
+        ensure!(refused.state == "55000", "{refused}");
+        Ok(session.run("SELECT lo_unlink(lo_create(0)) FROM generate_series(1, 3)").map(drop)?)
+    };
+    let done = while_away();
+    three.start()?;
+    all_are_online(a).and(done)
 }

@@ -86,7 +86,7 @@ impl Replay {
                 continue;
             }
             let limit = if is_of_function() { TRIES_US } else { TROUBLE_US };
-            if is_of_function() || lasts && rows::may_be_to_blame() {
+            if is_of_function() || lasts && function_rights::may_be_to_blame() {
                 tries += 1;
                 let lasts = tries >= TRIES && proc::now().since(since) >= limit;
                 if lasts && gives_up_indexes() {

@@ -255,19 +255,18 @@ unsafe fn drop_flags(stmt: *mut pg_sys::DropStmt) -> Flags {
     flags
 }
 
-/// A permanent object that needs a temporary one is made here, and goes with that. Only a table stays, and has rows that
-/// other sessions may miss.
+/// A permanent object that needs a temporary one is made here, and so are a table's rows. Of a function nobody need be told:
+/// it goes with that object, and does nothing unless it is called.
 unsafe fn keep_here(stmt: *mut pg_sys::Node) -> Option<Captured> {
     // SAFETY: a utility statement.
     let (what, tag) = unsafe { (command_tag(stmt), tag(stmt)) };
     refuse_lasting(tag, &what);
     let text = format!("{what} acts on this node only, because it needs a temporary object");
-    if !matches!(tag, NodeTag::T_CreateStmt | NodeTag::T_CreateTableAsStmt) {
-        pgrx::debug1!("{text}");
-        return None;
+    match tag {
+        NodeTag::T_CreateFunctionStmt => pgrx::debug1!("{text}"),
+        _ => report::notice(text),
     }
-    report::notice(text);
-    Some(Captured::Here)
+    matches!(tag, NodeTag::T_CreateStmt | NodeTag::T_CreateTableAsStmt).then_some(Captured::Here)
 }
 
 /// A relation or a type can lose what it needs, and stay. Then a name means something else here than on other nodes, also in

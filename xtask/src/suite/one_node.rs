@@ -181,7 +181,7 @@ fn permanent_objects_that_need_temporary_ones(a: &Arena) -> Result<()> {
         };
         let _ = session.notices();
         session.run(sql).map_err(|error| anyhow::anyhow!("{sql}: {error}"))?;
-        if !sql.contains("pg_temp.n_noted() RETURNS") && a.cluster.kind == Kind::Multimaster {
+        if !sql.starts_with("CREATE FUNCTION") && a.cluster.kind == Kind::Multimaster {
             let told = session.notices().join("\n");
             ensure!(told.contains("on this node only"), "{sql}: nobody was told: {told:?}");
         }

@@ -63,7 +63,7 @@ pub(super) fn follow(search: Search, mut reached: Vec<usize>) {
         follow_elsewhere(search, at);
         for blocker in lockwait::next_to(at as ProcNo) {
             match all.iter().find(|one| one.at == blocker) {
-                Some(proxy) => meet(search, at as ProcNo, proxy, &all),
+                Some(proxy) => meet(search, at as ProcNo, &reached[..next - 1], proxy, &all),
                 None if reached.contains(&(blocker as usize)) => {}
                 None => reached.push(blocker as usize),
             }
@@ -71,8 +71,8 @@ pub(super) fn follow(search: Search, mut reached: Vec<usize>) {
     }
 }
 
-/// The search has come to somebody who waits for a proxy.
-fn meet(search: Search, waiter: ProcNo, proxy: &Seen, all: &[Seen]) {
+/// The search has come to somebody who waits for a proxy, by way of those `before`.
+fn meet(search: Search, waiter: ProcNo, before: &[usize], proxy: &Seen, all: &[Seen]) {
     let mut passed = proxies::passed_by(waiter, all);
     let Some(table) = lockwait::awaited_relation(waiter).filter(|_| !passed.contains(&proxy.pid))
     else {
@@ -82,6 +82,14 @@ fn meet(search: Search, waiter: ProcNo, proxy: &Seen, all: &[Seen]) {
         Met::Enough => {}
         Met::Wait(nodes, next) => send(nodes, next),
         Met::Passes => {
+            // Who only stands in line behind him goes first. That is safer: another locker may be about to use the table.
+            let overtakes = |at: &usize| {
+                let at = *at as ProcNo;
+                lock_queue::pass(at, table, &proxies::passed_by(at, all), &[proc::pid_of(waiter)])
+            };
+            if before.iter().rev().any(overtakes) {
+                return;
+            }
             passed
                 .extend(all.iter().filter(|one| one.proxy.is_tentative(table)).map(|one| one.pid));
             lock_queue::pass(waiter, table, &passed, &[]);

@@ -19,6 +19,7 @@ checks!("table_locks":
     who_is_waited_for_locks_first,
     who_has_waited_finds_the_new_definition,
     who_is_waited_for_goes_first_in_a_circle,
+    lockers_that_share_go_before_later_writers,
     statements_wait_at_parents_and_views,
     a_view_is_locked_with_its_tables,
     partitions_lock_both_ends_of_foreign_keys,
@@ -459,4 +460,40 @@ fn one_name_from_two_nodes(a: &Arena) -> Result<()> {
         Ok(one.run("ROLLBACK").map(drop)?)
     })??;
     a.expect("SELECT count(id) FROM tl_new.u", "0")
+}
+
+/// Each locker comes to its own node behind a writer who waits for the other one's proxy.
+fn lockers_that_share_go_before_later_writers(a: &Arena) -> Result<()> {
+    table(a, "tl_shared")?;
+    let earlier = a.on(3)?;
+    earlier.run("BEGIN; UPDATE tl_shared SET v = 1 WHERE id = 1")?;
+    let (lockers, writers) = ([a.on(1)?, a.on(2)?], [a.on(1)?, a.on(2)?]);
+    let lock = "BEGIN; LOCK tl_shared IN SHARE MODE; SELECT count(*) FROM tl_shared";
+    let asked = "SELECT count(*) > 0 FROM pg_locks WHERE relation = 'tl_shared'::regclass AND mode = 'ShareLock'";
+    std::thread::scope(|scope| {
+        let counts = lockers.each_ref().map(|locker| {
+            scope.spawn(move || -> Result<String> {
+                let count = locker.one(lock);
+                commit(locker)?;
+                Ok(count?)
+            })
+        });
+        let written = until("both nodes keep writers out", Duration::from_secs(20), || {
+            Ok((a.ask(1, asked)? == "t" && a.ask(2, asked)? == "t").then_some(()))
+        })
+        .and_then(|()| {
+            while_waits(a, 1, &writers[0], "INSERT INTO tl_shared VALUES (11)", || {
+                let insert = "INSERT INTO tl_shared VALUES (12)";
+                Ok(while_waits(a, 2, &writers[1], insert, || commit(&earlier))?.map(drop)?)
+            })
+        });
+        if written.is_err() {
+            earlier.run("ROLLBACK")?;
+        }
+        let counts = counts.map(|count| count.join().expect("no panic"));
+        written??;
+        let counts = counts.into_iter().collect::<Result<Vec<_>>>()?;
+        ensure!(counts.iter().any(|count| count == "10"), "the lockers saw {counts:?} rows");
+        Ok(())
+    })
 }

@@ -40,8 +40,9 @@ const REQUIRE_REFEREE: &str = "DO $$ BEGIN \
     RAISE 'other roles may put triggers on the tables of the extension referee: revoke that'; END IF; \
     IF EXISTS (SELECT FROM pg_extension e JOIN pg_class c ON c.relnamespace = e.extnamespace \
         JOIN pg_trigger t ON t.tgrelid = c.oid JOIN pg_proc p ON p.oid = t.tgfoid \
-        WHERE e.extname = 'referee' AND NOT pg_has_role(p.proowner, c.relowner, 'MEMBER')) THEN \
-    RAISE 'the tables of the extension referee have triggers of other roles: drop them'; END IF; END $$";
+        WHERE e.extname = 'referee' \
+        AND (t.tgisinternal OR t.tgqual IS NOT NULL OR NOT pg_has_role(p.proowner, c.relowner, 'MEMBER'))) THEN \
+    RAISE 'the tables of the extension referee have triggers that may belong to other roles: drop them'; END IF; END $$";
 
 /// What there is of the connection.
 enum State {

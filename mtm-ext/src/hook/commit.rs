@@ -309,6 +309,8 @@ pub(super) fn announce(
     let gid = stamp(xid, work.map(|work| work.operation));
     ANNOUNCED.set(Some(gid));
     IN_BARRIER.set(true);
+    // The members are known only now.
+    crate::rows::large_objects::refuse_chosen();
     crate::ddl::lock_holders::commits(gid);
     TOLD.set(false);
     let kept = if followers.is_empty() {

@@ -42,13 +42,15 @@ struct Noted {
     dropped: BTreeSet<u32>,
     /// From where on the log may have pages of a function that each node calls by itself.
     unseen: Option<Lsn>,
-    /// An ordinary role has chosen the number of one.
-    has_chosen: bool,
+    /// Numbers that an ordinary role has chosen, perhaps in a part that was rolled back.
+    chosen: BTreeSet<u32>,
 }
 
 thread_local! {
     /// The last number that this process has taken from the server's counter: what that gives next is behind it.
     static LAST_NUMBER: Cell<Option<u32>> = const { Cell::new(None) };
+    /// Whether the transaction that is being committed has an object whose number an ordinary role has chosen.
+    static HAS_CHOSEN: Cell<bool> = const { Cell::new(false) };
     static NOTED: RefCell<Noted> = RefCell::default();
     /// Whether this process is doing what another node's transaction has done.
     static APPLIES: Cell<bool> = const { Cell::new(false) };
@@ -212,10 +214,8 @@ fn is_chosen(object: Oid) -> bool {
 
 /// An ERROR if an ordinary role has chosen a number and a node is away. That may have an object of its own with it, which
 /// would have to make way for his.
-fn refuse_chosen() {
-    let has_chosen =
-        NOTED.with_borrow(|noted| noted.has_chosen && noted.by == statement_hooks::transaction());
-    if has_chosen && shmem::other_members() != shmem::header().peers_set() {
+pub fn refuse_chosen() {
+    if HAS_CHOSEN.get() && shmem::other_members() != shmem::header().peers_set() {
         report::error(
             PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
             "cannot choose the number of a large object while a node is away",
@@ -234,7 +234,7 @@ pub fn made(object: Oid) {
     let in_script = unsafe { pg_sys::creating_extension };
     if guc::LARGE_OBJECTS.get() && !in_script && ddl::replicates() && are_known() {
         if is_chosen(object) && !crate::pg::sqlrun::is_superuser() {
-            noted(|noted| noted.has_chosen = true);
+            noted(|noted| noted.chosen.insert(object.to_u32()));
         }
         noted(|noted| noted.made.push((notify::depth(), object.to_u32())));
         // SAFETY: a catalog look-up that returns a copy.
@@ -310,7 +310,10 @@ pub fn part_ended(rolled_back: bool) {
 /// At the end of a session's transaction: says what has become of the pages that it has written.
 pub fn announce() {
     check_functions();
-    refuse_chosen();
+    HAS_CHOSEN.set(NOTED.with_borrow(|noted| {
+        noted.by == statement_hooks::transaction()
+            && noted.made.iter().any(|(_, one)| noted.chosen.contains(one))
+    }));
     if let Some(before) = BEFORE.get() {
         BEFORE.set(Some(wal::inserted()));
         if xact::full_xid().is_some() && xact::has_row_lock(PAGES) {

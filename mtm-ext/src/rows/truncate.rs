@@ -100,8 +100,8 @@ unsafe fn referring(named: &[Relation]) -> Vec<Relation> {
 /// has asked whether its user may.
 fn refuse_unknown(table: pg_sys::Oid) {
     let is_unknown = writes_past_cluster::has_replicated_rows(table)
-        || ddl::is_temporary(pg_sys::RelationRelationId, table);
-    if is_unknown && !ddl::replays() {
+        || !ddl::replays() && ddl::is_temporary(pg_sys::RelationRelationId, table);
+    if is_unknown {
         let name = sqlrun::relation_name(table);
         let message =
             format!("could not truncate: table \"{name}\" refers to the table on another node");

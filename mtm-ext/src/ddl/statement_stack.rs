@@ -21,6 +21,8 @@ pub(super) struct Running {
     pub(super) is_part: bool,
     /// What it has done so far, and its parts.
     pub(super) effects: Effects,
+    /// The object that was locked for getting another name.
+    pub(super) renamed: Option<(pg_sys::Oid, pg_sys::Oid)>,
     /// Columns to which it gives a default.
     pub(super) defaults: Vec<Vec<u8>>,
     /// Tables whose identity columns it copies.

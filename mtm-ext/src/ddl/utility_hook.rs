@@ -161,12 +161,18 @@ unsafe extern "C-unwind" fn before(
     }
     let top_level = context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_TOPLEVEL;
 
+    let mut renamed = None;
     if origin && !derived {
         // What is wrong with the statement the server says in a moment.
         // SAFETY: the server's argument.
         attempt(|| unsafe {
             lock_holders::await_users_elsewhere((*pstmt).utilityStmt);
+            Running::default()
+        });
+        // SAFETY: the server's argument.
+        attempt(|| unsafe {
             if guesses() {
+                renamed = lock_holders::renamed::of((*pstmt).utilityStmt);
                 lock_holders::lock_written_by_name((*pstmt).utilityStmt);
             }
             Running::default()
@@ -197,7 +203,7 @@ unsafe extern "C-unwind" fn before(
         true => attempt(look),
         false => look(),
     };
-    (running.is_part, running.is_of_origin) = (part && !imported, origin);
+    (running.is_part, running.is_of_origin, running.renamed) = (part && !imported, origin, renamed);
     // SAFETY: the server's argument.
     unsafe { refuse_before_commits(pstmt, &mut running) };
     let course = match origin {
@@ -382,6 +388,9 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     let Some(running) = statement_stack::end(begun.number) else { return };
     if let Some(error) = running.refused {
         error.rethrow();
+    }
+    if let Some(renamed) = running.renamed {
+        lock_holders::renamed::confirm(renamed, &running.effects);
     }
     if running.is_of_origin && running.captured.is_some() && of_nodes::is_admin() {
         crate::report::error(

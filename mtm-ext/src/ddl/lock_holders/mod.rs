@@ -12,6 +12,7 @@ mod objects;
 mod on_peer;
 mod orders;
 mod proxy;
+pub(super) mod renamed;
 mod sessions;
 mod table_names;
 mod tables;

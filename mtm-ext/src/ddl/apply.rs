@@ -1,6 +1,7 @@
 //! Executing what a peer captured.
 
 use super::applying::{Execution, Running, execution, note_session, replays, run, set_replays};
+use super::permission_checks::{self, Right};
 use super::replay_timeout::Timed;
 use super::retry_without_functions::Silence;
 use super::table_rewrite::{Emptying, refill};
@@ -9,7 +10,7 @@ use super::{
     impersonation, lock_holders, owned_objects, revoked_rights, skip_statement, tablespace,
     temporary_in_scripts, touched_relations, trusted_constraints,
 };
-use crate::pg::parse::{c_text, look_up, parse_one, tag};
+use crate::pg::parse::{c_text, parse_one, tag};
 use crate::pg::{bgworker, xact};
 use crate::report;
 use crate::rows::{self, function_rights, large_objects};
@@ -219,10 +220,13 @@ fn execute(s: &Statement) {
     let own_roles = unsafe { impersonation::allow_own_roles((*raw).stmt, s.security_context) };
     // SAFETY: a fresh tree of the parser.
     let view = unsafe { bend(raw, s.flags) };
-    if execution() == Execution::Committed && skip_statement::does_without() && !view.is_null() {
-        // Its indexes are made anew.
-        // SAFETY: a name of the parser.
-        rows::give_up_calling(unsafe { look_up(view) });
+    // SAFETY: a fresh tree of the parser; `bend` returns the view of a REFRESH.
+    unsafe {
+        if tag((*raw).stmt) == NodeTag::T_RefreshMatViewStmt && skip_statement::does_without() {
+            // Its indexes are made anew.
+            let lock = pg_sys::AccessExclusiveLock.cast_signed();
+            rows::give_up_calling(permission_checks::locked(view, lock, Right::Refresh));
+        }
     }
     if s.flags.has(Flags::REFILL) {
         // SAFETY: `bend` returns the view of a REFRESH.

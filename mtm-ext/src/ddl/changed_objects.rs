@@ -12,6 +12,7 @@ use super::applying::{self, Execution};
 use super::captured::Captured;
 use super::describe::{self, Identity};
 use super::local_objects::{is_here_only, is_unused};
+use super::skip_statement;
 use super::{
     context, default_rights, expressions, grant_targets, message, owned_objects, tablespace,
 };
@@ -23,6 +24,7 @@ use crate::rows;
 use crate::transaction::statement_hooks;
 use mtm_logrep::changes::{self, Change, Deed, Difference};
 use mtm_node::protocol::Protocol;
+use pgrx::IntoDatum;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 use pgrx::{PgSqlErrorCode, ereport};
 use std::cell::RefCell;
@@ -232,12 +234,24 @@ fn local_table(class: Oid, oid: Oid) -> Option<Identity> {
     Some(Identity { kind: LOCAL_TABLE.to_vec(), name })
 }
 
-/// Takes the local tables out of both lists, unless each has one that the other lacks: then a name has meant another one.
+/// Takes the local tables out of both lists, unless one of theirs is here untouched, and another one is touched: then a name
+/// has meant that one.
 fn forget_local_tables(theirs: &mut Vec<Change>, here: &mut Vec<Change>) {
-    let has_more = |one: &[Change], other: &[Change]| {
-        one.iter().any(|change| change.kind == LOCAL_TABLE && !other.contains(change))
+    let is_more =
+        |change: &Change, other: &[Change]| change.kind == LOCAL_TABLE && !other.contains(change);
+    let is_there = |change: &Change| {
+        // SAFETY: the server's function with its one argument, a text; it gives a number or NULL.
+        unsafe {
+            pgrx::direct_function_call::<Oid>(
+                pg_sys::to_regclass,
+                &[change.identity[..].into_datum()],
+            )
+        }
+        .is_some()
     };
-    if !(has_more(theirs, here) && has_more(here, theirs)) {
+    let is_another = here.iter().any(|change| is_more(change, theirs))
+        && theirs.iter().any(|change| is_more(change, here) && is_there(change));
+    if !is_another {
         for changes in [theirs, here] {
             changes.retain(|change| change.kind != LOCAL_TABLE);
         }
@@ -460,6 +474,9 @@ pub(super) fn apply(payload: &[u8]) {
         });
     }
     forget_local_tables(&mut theirs, &mut here);
+    if applying::replays() && skip_statement::has_called() {
+        refuse_other_objects(&theirs, &here);
+    }
     let Some(difference) = changes::difference(&mut theirs, &mut here) else { return };
     let (message, detail) = describe(difference);
     if applying::replays() {
@@ -476,6 +493,26 @@ pub(super) fn apply(payload: &[u8]) {
         &detail,
         "Retry the transaction. If it fails again, the definitions on the nodes differ.",
     );
+}
+
+/// In a replay: an ERROR if other objects were touched here. A function can bring that about on purpose, as by another path,
+/// and what follows would be done to those. Indexes may have been left for later.
+fn refuse_other_objects(theirs: &[Change], here: &[Change]) {
+    let objects = |changes: &[Change]| -> Vec<Change> {
+        let counts =
+            |one: &&Change| !one.kind.ends_with(b"index") && one.kind != b"table constraint";
+        let named = |one: &Change| Change { definition: Vec::new(), rights: None, ..one.clone() };
+        changes.iter().filter(counts).map(named).collect()
+    };
+    if let Some(difference) = changes::difference(&mut objects(theirs), &mut objects(here)) {
+        let (message, detail) = describe(difference);
+        report::error(
+            PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
+            message,
+            &detail,
+            "",
+        );
+    }
 }
 
 fn describe(difference: Difference<'_>) -> (String, String) {

@@ -5,7 +5,7 @@
 
 use super::applying::{self, Execution};
 use super::retry_without_functions::{Kind, kind};
-use super::watched;
+use super::{skip_statement, watched};
 use crate::pg::compat::server::{PLPGSQL_USE_COUNT, PLPGSQL_XMIN};
 use crate::pg::{catalog, rights, spi, xact};
 use crate::report;
@@ -132,6 +132,7 @@ unsafe extern "C-unwind" fn call_begins(function: *mut pg_sys::FmgrInfo) {
     }
     if caller.is_some() {
         shared_caches::called();
+        skip_statement::note_call();
     }
     CALLERS.with_borrow_mut(|callers| callers.push(caller));
     // Our queries see all rows of a table. A user's function would also see all behind other owners' views.
@@ -244,6 +245,7 @@ fn built_in(function: Oid) {
     if is_users && unsafe { pg_sys::func_volatile(function) } as u8 != pg_sys::PROVOLATILE_IMMUTABLE
     {
         shared_caches::may_call();
+        skip_statement::note_call();
     }
 }
 

@@ -260,7 +260,7 @@ unsafe fn drop_flags(stmt: *mut pg_sys::DropStmt) -> Flags {
 unsafe fn keep_here(stmt: *mut pg_sys::Node) -> Option<Captured> {
     // SAFETY: a utility statement.
     let (what, tag) = unsafe { (command_tag(stmt), tag(stmt)) };
-    refuse_lasting(tag, &what);
+    refuse_lasting(tag, what);
     let text = format!("{what} acts on this node only, because it needs a temporary object");
     match tag {
         NodeTag::T_CreateFunctionStmt => pgrx::debug1!("{text}"),

@@ -12,8 +12,12 @@ thread_local! {
     static REPLAYED: RefCell<String> = const { RefCell::new(String::new()) };
     /// How many of its messages about the schema have come.
     static COME: Cell<u32> = const { Cell::new(0) };
-    /// Whether the last of them has not ended.
-    static RUNS: Cell<bool> = const { Cell::new(false) };
+    /// The number of the statement that is to blame if something fails now; 0 for none.
+    static RUNS: Cell<u32> = const { Cell::new(0) };
+    /// That of the last one that has called a function, or has gone without.
+    static CALLING: Cell<u32> = const { Cell::new(0) };
+    /// That of the first one that has called one and has not been tried without.
+    static UNTRIED: Cell<u32> = const { Cell::new(0) };
     /// Whether its last statement was left out.
     static LEFT_OUT: Cell<bool> = const { Cell::new(false) };
     /// Statements that are tried without functions of users the next time, and whether these are to blame: then it goes
@@ -29,7 +33,9 @@ pub(crate) fn replay_begins(gid: &Gid) {
     }
     REPLAYED.set(gid);
     COME.set(0);
-    RUNS.set(false);
+    RUNS.set(0);
+    CALLING.set(0);
+    UNTRIED.set(0);
     LEFT_OUT.set(false);
     super::retry_without_functions::forget();
     super::revoked_rights::take();
@@ -77,11 +83,26 @@ fn is_tried(blamed: bool) -> bool {
 /// After an ERROR: what leaves out the statement that has failed, as a value of the setting. None if it was no
 /// schema change.
 pub(crate) fn failed() -> Option<String> {
-    RUNS.get().then(name)
+    (RUNS.get() != 0).then(|| name(RUNS.get()))
 }
 
-fn name() -> String {
-    REPLAYED.with_borrow(|gid| format!("{gid} {}", COME.get()))
+fn name(number: u32) -> String {
+    REPLAYED.with_borrow(|gid| format!("{gid} {number}"))
+}
+
+/// A function is called that may do something else on each node.
+pub(super) fn note_call() {
+    if RUNS.get() == COME.get() {
+        CALLING.set(RUNS.get());
+        if UNTRIED.get() == 0 && !is_second_try() {
+            UNTRIED.set(RUNS.get());
+        }
+    }
+}
+
+/// Whether the outcome of this transaction's statements may be the doing of one.
+pub(super) fn has_called() -> bool {
+    CALLING.get() != 0
 }
 
 /// Replays a message, unless it is to be left out. Whoever recovers from this node gets it all the same.
@@ -105,13 +126,23 @@ pub(super) fn replay(payload: &[u8], execute: impl FnOnce(&[u8])) {
             return message::emit(&Message::End);
         }
     }
-    RUNS.set(!of_last && matches!(Message::decode(payload), Ok(Message::Statement(_))));
+    let is_statement = !of_last && matches!(Message::decode(payload), Ok(Message::Statement(_)));
+    // A function may have made a statement do something else than the origin says.
+    RUNS.set(match (is_statement, of_last, UNTRIED.get()) {
+        (true, ..) => COME.get(),
+        (_, true, 0) => CALLING.get(),
+        (_, true, untried) => untried,
+        _ => 0,
+    });
+    if is_statement && is_second_try() {
+        note_call();
+    }
     execute(payload);
-    RUNS.set(false);
+    RUNS.set(0);
 }
 
 fn is_wanted() -> bool {
     let wanted = guc::SKIP_STATEMENT.get();
-    let (wanted, name) = (wanted.unwrap_or_default(), name());
+    let (wanted, name) = (wanted.unwrap_or_default(), name(COME.get()));
     wanted.to_string_lossy().split(',').any(|wanted| wanted.trim() == name)
 }

@@ -20,6 +20,9 @@ checks!("neighbours":
     no_role_is_held_for_a_list,
     no_schema_is_overlooked,
     no_table_of_one_node,
+    no_other_schema_is_renamed,
+    no_reset_of_triggers,
+    no_other_object_in_a_replay,
     no_index_on_a_table_of_the_same_name,
     no_name_hides_a_statement,
     nothing_is_committed_unseen,
@@ -286,6 +289,38 @@ fn no_table_of_one_node(a: &Arena) -> Result<()> {
     gone(a, "nb_alf", "nb_bas")
 }
 
+/// A function changes the path, or fails, on the node that comes back.
+fn no_other_object_in_a_replay(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    two_roles(a, "nb_ace", "nb_bev")?;
+    a.run(1, "CREATE SCHEMA nb_decoy AUTHORIZATION nb_bev")?;
+    let port = a.cluster.node(3)?.port;
+    let domain = |name: &str, deed: &str| {
+        format!(
+            "CREATE FUNCTION {name}() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+               IF current_setting('port') = '{port}' THEN {deed}; END IF; RETURN true; END $$;
+             CREATE DOMAIN {name} AS int CHECK ({name}());"
+        )
+    };
+    let domains = domain("misleads", "SET search_path = nb_decoy") + &domain("fails", "RAISE 'no'");
+    session_of(a, 1, "nb_bev")?
+        .run(&format!("{domains} CREATE VIEW v AS SELECT NULL::misleads[] AS x"))?;
+    without_three(
+        a,
+        "SET ROLE nb_bev; SET search_path = nb_bev, nb_ace;
+         CREATE OR REPLACE VIEW v AS SELECT '{1}'::misleads[] AS x;
+         CREATE MATERIALIZED VIEW theirs AS SELECT '{1}'::fails[] AS x WITH NO DATA",
+    )?;
+    all_are_online(a)?;
+    a.expect("SELECT to_regclass('nb_decoy.v')", "~")?;
+    let unused = unused_indexes(a)?;
+    gone(a, "nb_ace", "nb_bev")?;
+    ensure!(unused.is_empty(), "out of use: {unused}");
+    Ok(())
+}
+
 /// However the nodes have come to differ: its function would run as that table's owner.
 fn no_index_on_a_table_of_the_same_name(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
@@ -396,4 +431,40 @@ fn no_number_is_chosen_while_one_is_away(a: &Arena) -> Result<()> {
     let done = while_away();
     three.start()?;
     all_are_online(a).and(done)
+}
+
+/// Its writers have not been waited for, and their rows would go to whatever has the name next.
+fn no_other_schema_is_renamed(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE SCHEMA nb_one; CREATE SCHEMA nb_two")?;
+    let (first, second) = (a.on(1)?, a.on(1)?);
+    first
+        .run("BEGIN; ALTER SCHEMA nb_one RENAME TO nb_old; ALTER SCHEMA nb_two RENAME TO nb_one")?;
+    let commit = || Ok(first.run("COMMIT").map(drop)?);
+    let done = super::row_waits::while_waits(
+        a,
+        1,
+        &second,
+        "ALTER SCHEMA nb_one RENAME TO nb_gone",
+        commit,
+    )?;
+    ensure!(done.as_ref().is_err_and(|error| error.state == "40001"), "{done:?}");
+    a.run(1, "DROP SCHEMA nb_one, nb_old").map(drop)
+}
+
+/// In a function that every node executes.
+fn no_reset_of_triggers(a: &Arena) -> Result<()> {
+    two_roles(a, "nb_axe", "nb_bab")?;
+    if a.cluster.kind == Kind::Multimaster {
+        a.run(1, "ALTER ROLE nb_bab SET multimaster.remote_functions = 'nb_bab.resets'")?;
+    }
+    let session = session_of(a, 1, "nb_bab")?;
+    session.run(
+        "CREATE FUNCTION resets() RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+           RESET ALL; ASSERT current_setting('session_replication_role') = 'origin'; END $$",
+    )?;
+    session.run("SELECT nb_bab.resets()")?;
+    gone(a, "nb_axe", "nb_bab")
 }

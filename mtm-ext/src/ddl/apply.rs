@@ -66,7 +66,7 @@ fn execute_payload(payload: &[u8]) {
         if mtm_logrep::names::is_names(payload) {
             generated_names::apply(payload);
         } else if mtm_logrep::changes::is_changes(payload) {
-            changed_objects::apply(payload);
+            changed_objects::apply(payload, skip_statement::has_called());
         } else if mtm_logrep::owned::is_owned(payload) {
             owned_objects::note(payload);
         } else if mtm_logrep::rights::is_rights(payload) {

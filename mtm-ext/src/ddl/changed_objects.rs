@@ -12,7 +12,6 @@ use super::applying::{self, Execution};
 use super::captured::Captured;
 use super::describe::{self, Identity};
 use super::local_objects::{is_here_only, is_unused};
-use super::skip_statement;
 use super::{
     context, default_rights, expressions, grant_targets, message, owned_objects, tablespace,
 };
@@ -454,8 +453,9 @@ fn definition(class: Oid, oid: Oid, deed: Deed, by: &BTreeSet<(usize, bool)>) ->
     parts.join(&b"; "[..])
 }
 
-/// On a peer that has executed the statements: compares what came of them.
-pub(super) fn apply(payload: &[u8]) {
+/// On a peer that has executed the statements: compares what came of them, which functions may have steered if it
+/// `has_called` any.
+pub(super) fn apply(payload: &[u8], has_called: bool) {
     let mut theirs = changes::decode(payload).unwrap_or_else(|e| {
         ereport!(
             ERROR,
@@ -474,7 +474,7 @@ pub(super) fn apply(payload: &[u8]) {
         });
     }
     forget_local_tables(&mut theirs, &mut here);
-    if applying::replays() && skip_statement::has_called() {
+    if applying::replays() && has_called {
         refuse_other_objects(&theirs, &here);
     }
     let Some(difference) = changes::difference(&mut theirs, &mut here) else { return };

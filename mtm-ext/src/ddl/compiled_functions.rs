@@ -9,7 +9,7 @@ use super::{skip_statement, watched};
 use crate::pg::compat::server::{PLPGSQL_USE_COUNT, PLPGSQL_XMIN};
 use crate::pg::{catalog, rights, spi, xact};
 use crate::report;
-use crate::rows::{found_functions, shared_caches};
+use crate::rows::{found_functions, function_rights, shared_caches};
 use crate::transaction::statement_hooks;
 use core::cell::{Cell, RefCell};
 use core::ffi::{c_ulong, c_void};
@@ -132,7 +132,7 @@ unsafe extern "C-unwind" fn call_begins(function: *mut pg_sys::FmgrInfo) {
     }
     if caller.is_some() {
         shared_caches::called();
-        skip_statement::note_call();
+        note_call();
     }
     CALLERS.with_borrow_mut(|callers| callers.push(caller));
     // Our queries see all rows of a table. A user's function would also see all behind other owners' views.
@@ -245,7 +245,7 @@ fn built_in(function: Oid) {
     if is_users && unsafe { pg_sys::func_volatile(function) } as u8 != pg_sys::PROVOLATILE_IMMUTABLE
     {
         shared_caches::may_call();
-        skip_statement::note_call();
+        note_call();
     }
 }
 
@@ -274,4 +274,10 @@ fn refuse_validator(function: Oid) {
             "",
         );
     }
+}
+
+/// For those who look for the cause of a failure afterwards.
+fn note_call() {
+    function_rights::note_call();
+    skip_statement::note_call();
 }

@@ -163,7 +163,7 @@ pub(crate) fn called_for() -> u32 {
 }
 
 /// Such a function is called now.
-pub(super) fn note_call() {
+pub(crate) fn note_call() {
     if called_for() != 0 {
         HAVE_CALLED.with_borrow_mut(|tables| tables.insert(called_for()));
     }

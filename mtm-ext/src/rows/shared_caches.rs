@@ -7,7 +7,7 @@
 //! For rows, functions in SQL are called and not put in. A schema change must do as it has done on its origin: it begins and
 //! ends with caches that have nothing of the other kind.
 
-use super::{function_rights, range_functions};
+use super::range_functions;
 use crate::pg::parse::oids;
 use crate::pg::xact;
 use crate::transaction::statement_hooks;
@@ -53,14 +53,12 @@ pub(crate) fn may_inline(in_statement: bool) -> bool {
 /// A function of a user is called.
 pub(crate) fn called() {
     HAS_CALLED.set(true);
-    function_rights::note_call();
 }
 
 /// An expression is prepared with a function of the server that may run queries or read values of any type. Nobody tells of
 /// its calls.
 pub(crate) fn may_call() {
     MAY_CALL.set(Some(statement_hooks::transaction()));
-    function_rights::note_call();
 }
 
 /// The owner whose turn it is.

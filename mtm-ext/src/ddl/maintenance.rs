@@ -6,7 +6,7 @@ use super::concurrently::{announce_repaired, invalid_where, queried_oids, replic
 use super::permission_checks::{Right, has, locked};
 use super::{applying, context, temporary_dependencies};
 use crate::pg::parse::{bytes, elements, look_up, quoted, tag};
-use crate::pg::{catalog, session};
+use crate::pg::{catalog, session, wal, walscan};
 use mtm_logrep::ddl::{Flags, Rows};
 use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, NodeTag, Oid};
@@ -20,6 +20,17 @@ unsafe extern "C-unwind" {
 
 /// The lock of `ALTER TABLE ... CLUSTER ON`.
 const LOCK: i32 = pg_sys::ShareUpdateExclusiveLock.cast_signed();
+
+/// VACUUM calls no page visible to all while the record of a commit on it is not durable, and ours are flushed late.
+///
+/// # Safety
+/// `stmt` is a utility statement that is about to run.
+pub(super) unsafe fn flush_for_vacuum(stmt: *const pg_sys::Node) {
+    // SAFETY: the caller's promise; a question to the server.
+    if unsafe { tag(stmt) == NodeTag::T_VacuumStmt && !pg_sys::RecoveryInProgress() } {
+        walscan::flush_before(wal::inserted());
+    }
+}
 
 /// Before a statement that acts on this node: what may be left to say after it.
 ///

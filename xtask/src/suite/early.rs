@@ -24,6 +24,7 @@ checks!("early":
     the_last_node_has_what_others_acknowledged,
     a_standby_hides_nothing,
     users_messages_prepare_nothing,
+    vacuum_finds_the_last_commit,
 );
 
 /// What a server says that finds such a transaction in its log.
@@ -354,5 +355,25 @@ fn write_messages(a: &Arena, primary: &Server, standby: &Server) -> Result<()> {
     for server in [primary, standby] {
         ensure!(said_since(server, 0, PREPARED)? == 0, "server {} has prepared it", server.id);
     }
+    Ok(())
+}
+
+/// Until a page is known to be visible to all, scans of an index cannot do without the table.
+fn vacuum_finds_the_last_commit(a: &Arena) -> Result<()> {
+    let set = [("wal_writer_delay", "10s"), ("autovacuum", "off")];
+    let own = Arena::new(a.cluster.another("vacuum", &set)?);
+    let session = own.on(1)?;
+    // A snapshot of one of the node's own processes may be in the way now and then.
+    let mut found = 0;
+    for n in 0..10 {
+        session.run(&format!("CREATE TABLE e_vacuum{n}(id int PRIMARY KEY)"))?;
+        session.run(&format!("INSERT INTO e_vacuum{n} SELECT generate_series(1, 100)"))?;
+        session.run(&format!("VACUUM e_vacuum{n}"))?;
+        let visible = format!("SELECT relallvisible FROM pg_class WHERE relname = 'e_vacuum{n}'");
+        found += usize::from(session.one(&visible)? == "1");
+    }
+    drop(session);
+    own.cluster.destroy()?;
+    ensure!(found >= 6, "VACUUM has marked {found} of 10 tables");
     Ok(())
 }

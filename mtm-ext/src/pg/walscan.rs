@@ -70,12 +70,18 @@ pub fn flush_before(position: Lsn) {
     let in_page = position.0 % u64::from(pg_sys::XLOG_BLCKSZ);
     // A record that would begin right after a page's header: the log ends before that header, and
     // XLogFlush must not be asked for more than there is.
-    let end = if in_page < PAGE_HEADER_MAX { position.0 - in_page } else { position.0 };
+    // SAFETY: a variable of the server.
+    let segment = u64::from(unsafe { pg_sys::wal_segment_size }.cast_unsigned());
+    let header =
+        if position.0 % segment == in_page { PAGE_HEADER_MAX - 1 } else { SHORT_PAGE_HEADER };
+    let end = if in_page <= header { position.0 - in_page } else { position.0 };
     super::wal::flush(Lsn(end));
 }
 
 /// `SizeOfXLogLongPHD` and a byte: no record begins or ends before it except after the header.
 const PAGE_HEADER_MAX: u64 = 41;
+/// `SizeOfXLogShortPHD`: of all pages but a segment's first. A record may end right behind it.
+const SHORT_PAGE_HEADER: u64 = 24;
 
 /// Reads the log from `from`, where a record begins, to what is durable now.
 ///

@@ -4,7 +4,7 @@ use super::impersonation::{self, Login};
 use super::settings::{Setting, travels};
 use super::tablespace;
 use crate::pg::parse::{bytes, c_text};
-use crate::pg::{bgworker, compat, placeholders, rights, xact};
+use crate::pg::{bgworker, compat, placeholders, xact};
 use mtm_logrep::ddl::{Flags, Rows, Statement};
 use pgrx::pg_sys;
 use std::ffi::{CStr, c_int};
@@ -258,8 +258,7 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
     set(b"check_function_bodies", b"off");
     ensure(b"session_replication_role", if whole { b"origin" } else { b"replica" });
     // RESET ALL asks for no rights, and a worker's own value lets no trigger fire.
-    let fixed = (whole && !rights::is_superuser(current))
-        .then(|| bgworker::fix_settings(&[c"session_replication_role"]));
+    let spared = whole.then(|| bgworker::spare_from_reset(c"session_replication_role"));
     Times { transaction: s.transaction_time, statement: s.statement_time }.set();
     let login = Login::begin(asks);
     let confined = if whole && login.is_some() { 0 } else { impersonation::RESTRICTED };
@@ -269,7 +268,7 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
 
     let result = work();
 
-    drop((login, fixed));
+    drop((login, spared));
     // SAFETY: ends our nest level: every setting gets its former value. The session's user had none,
     // so the server leaves it as it was set.
     unsafe { pg_sys::AtEOXact_GUC(false, level) };

@@ -272,6 +272,29 @@ impl Drop for Fixed {
     }
 }
 
+/// A setting that RESET ALL leaves alone, as long as this exists; with its flags of before.
+pub struct Spared(*mut pg_sys::config_generic, c_int);
+
+/// Makes it so in this process, if there is such a setting.
+pub fn spare_from_reset(name: &core::ffi::CStr) -> Option<Spared> {
+    // SAFETY: this process' own descriptions of settings, whose names are C strings.
+    unsafe {
+        let is_it =
+            |one: &*mut pg_sys::config_generic| core::ffi::CStr::from_ptr((**one).name) == name;
+        let setting = compat::settings().into_iter().find(is_it)?;
+        let before = (*setting).flags;
+        (*setting).flags |= pg_sys::GUC_NO_RESET_ALL.cast_signed();
+        Some(Spared(setting, before))
+    }
+}
+
+impl Drop for Spared {
+    fn drop(&mut self) {
+        // SAFETY: as in `spare_from_reset`.
+        unsafe { (*self.0).flags = self.1 };
+    }
+}
+
 /// Loads what sessions load by themselves: schema changes of other nodes may need it, as a provider of security
 /// labels.
 pub fn load_session_libraries() {

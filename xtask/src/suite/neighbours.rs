@@ -458,13 +458,23 @@ fn no_other_schema_is_renamed(a: &Arena) -> Result<()> {
 fn no_reset_of_triggers(a: &Arena) -> Result<()> {
     two_roles(a, "nb_axe", "nb_bab")?;
     if a.cluster.kind == Kind::Multimaster {
-        a.run(1, "ALTER ROLE nb_bab SET multimaster.remote_functions = 'nb_bab.resets'")?;
+        a.run(
+            1,
+            "ALTER ROLE nb_bab SET multimaster.remote_functions = 'nb_bab.resets, nb_bab.loads'",
+        )?;
     }
+    a.run(
+        1,
+        "CREATE FUNCTION nb_bab.loads() RETURNS void LANGUAGE sql SECURITY DEFINER
+         SET session_replication_role = replica AS 'SELECT'",
+    )?;
     let session = session_of(a, 1, "nb_bab")?;
     session.run(
         "CREATE FUNCTION resets() RETURNS void LANGUAGE plpgsql AS $$ BEGIN
            RESET ALL; ASSERT current_setting('session_replication_role') = 'origin'; END $$",
     )?;
     session.run("SELECT nb_bab.resets()")?;
+    session.run("SELECT nb_bab.loads()")?;
+    a.run(1, "DROP FUNCTION nb_bab.loads()")?;
     gone(a, "nb_axe", "nb_bab")
 }

@@ -233,8 +233,8 @@ fn local_table(class: Oid, oid: Oid) -> Option<Identity> {
     Some(Identity { kind: LOCAL_TABLE.to_vec(), name })
 }
 
-/// Takes the local tables out of both lists, unless one of theirs is here untouched, and another one is touched: then a name
-/// has meant that one.
+/// Takes the local tables out of both lists, unless each has one that the other lacks: then a name has meant another one.
+/// One that was dropped there need not be here.
 fn forget_local_tables(theirs: &mut Vec<Change>, here: &mut Vec<Change>) {
     let is_more =
         |change: &Change, other: &[Change]| change.kind == LOCAL_TABLE && !other.contains(change);
@@ -249,7 +249,9 @@ fn forget_local_tables(theirs: &mut Vec<Change>, here: &mut Vec<Change>) {
         .is_some()
     };
     let is_another = here.iter().any(|change| is_more(change, theirs))
-        && theirs.iter().any(|change| is_more(change, here) && is_there(change));
+        && theirs.iter().any(|change| {
+            is_more(change, here) && (change.deed != Deed::Dropped || is_there(change))
+        });
     if !is_another {
         for changes in [theirs, here] {
             changes.retain(|change| change.kind != LOCAL_TABLE);

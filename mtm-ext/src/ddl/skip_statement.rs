@@ -20,6 +20,8 @@ thread_local! {
     static UNTRIED: Cell<u32> = const { Cell::new(0) };
     /// Whether its last statement was left out.
     static LEFT_OUT: Cell<bool> = const { Cell::new(false) };
+    /// Whether any was.
+    static LACKS_ONE: Cell<bool> = const { Cell::new(false) };
     /// Statements that are tried without functions of users the next time, and whether these are to blame: then it goes
     /// without what they are needed for, too.
     static SECOND: RefCell<Vec<(String, bool)>> = const { RefCell::new(Vec::new()) };
@@ -37,6 +39,7 @@ pub(crate) fn replay_begins(gid: &Gid) {
     CALLING.set(0);
     UNTRIED.set(0);
     LEFT_OUT.set(false);
+    LACKS_ONE.set(false);
     super::retry_without_functions::forget();
     super::revoked_rights::take();
     super::owned_objects::take();
@@ -100,9 +103,9 @@ pub(super) fn note_call() {
     }
 }
 
-/// Whether the outcome of this transaction's statements may be the doing of one.
+/// Whether the outcome of this transaction's statements may be the doing of one. Without one of them it differs anyway.
 pub(super) fn has_called() -> bool {
-    CALLING.get() != 0
+    CALLING.get() != 0 && !LACKS_ONE.get()
 }
 
 /// Replays a message, unless it is to be left out. Whoever recovers from this node gets it all the same.
@@ -115,6 +118,7 @@ pub(super) fn replay(payload: &[u8], execute: impl FnOnce(&[u8])) {
     if let (false, Ok(Message::Statement(mut statement))) = (of_last, Message::decode(payload)) {
         LEFT_OUT.set(is_wanted());
         if LEFT_OUT.get() {
+            LACKS_ONE.set(true);
             super::revoked_rights::take();
             super::owned_objects::take();
             statement.rows = Rows::None;

@@ -310,7 +310,12 @@ fn statements_that_fail_later(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE n_past(id int PRIMARY KEY); INSERT INTO n_past VALUES (1)")?;
     let table = "CREATE TABLE n_taken(id int PRIMARY KEY)";
     admin(a, 3)?.run(table)?;
-    without_three(a, &format!("BEGIN; {table}; INSERT INTO n_past VALUES (2); COMMIT"))?;
+    without_three(
+        a,
+        &format!(
+            "BEGIN; {table}; INSERT INTO n_past VALUES (2); ALTER TABLE n_past ADD at timestamptz DEFAULT now(); COMMIT"
+        ),
+    )?;
     stays_out(a, 3, &["multimaster.skip_statement = '"])?;
     let three = admin(a, 3)?;
     let reason = three.one("SELECT reason FROM mtm.status()")?;

@@ -638,12 +638,12 @@ fn a_value_that_is_reached_on_many_ways(a: &Arena) -> Result<()> {
 fn a_child_keeps_no_update_of_its_parent_waiting(a: &Arena) -> Result<()> {
     a.run(
         1,
-        "CREATE TABLE rw_named(name text UNIQUE, v int); INSERT INTO rw_named VALUES ('a', 0);
-         CREATE TABLE rw_naming(id int PRIMARY KEY, name text REFERENCES rw_named(name))",
+        "CREATE TABLE rw_namesake(name text UNIQUE, v int); INSERT INTO rw_namesake VALUES ('a', 0);
+         CREATE TABLE rw_naming(id int PRIMARY KEY, name text REFERENCES rw_namesake(name))",
     )?;
     let child = a.on(1)?;
     child.run("BEGIN; INSERT INTO rw_naming VALUES (1, 'a')")?;
-    a.run(2, "SET lock_timeout = '5s'; UPDATE rw_named SET v = 1")?;
+    a.run(2, "SET lock_timeout = '5s'; UPDATE rw_namesake SET v = 1")?;
     child.run("COMMIT")?;
-    a.expect("SELECT v FROM rw_named JOIN rw_naming USING (name)", "1")
+    a.expect("SELECT v FROM rw_namesake JOIN rw_naming USING (name)", "1")
 }

@@ -245,6 +245,7 @@ fn built_in(function: Oid) {
     if is_users && unsafe { pg_sys::func_volatile(function) } as u8 != pg_sys::PROVOLATILE_IMMUTABLE
     {
         shared_caches::may_call();
+        function_rights::may_run_queries();
         note_call();
     }
 }

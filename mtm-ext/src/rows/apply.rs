@@ -530,12 +530,13 @@ impl Applier {
         if !calls {
             self.leave_path();
             // SAFETY: the caller's promise.
-            unsafe { User::owner(table) }.resume();
+            unsafe { User::owner(table) }.past_policies().resume();
             return None;
         }
         let path = self.owners_path.get_or_insert_with(Settings::keep);
         // SAFETY: the caller's promise.
-        unsafe { function_rights::caller(table, path) }.resume();
+        let caller = unsafe { function_rights::caller(table, path) };
+        function_rights::to_see_duplicates(caller).resume();
         Some(Settings::keep())
     }
 

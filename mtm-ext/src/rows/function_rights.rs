@@ -58,6 +58,8 @@ thread_local! {
     static CALLS: Cell<bool> = const { Cell::new(false) };
     /// Whose they are, or were; 0 for those of a statement.
     static TABLE: Cell<pg_sys::Oid> = const { Cell::new(pg_sys::InvalidOid) };
+    /// Whether that table's owner passes forced policies only as long as nothing can run a query.
+    static PASSES: Cell<bool> = const { Cell::new(false) };
     /// Tables for which one has really been called, that may answer differently on each node.
     static HAVE_CALLED: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
     /// Whether functions were to be called that this process leaves to others.
@@ -72,6 +74,7 @@ pub(crate) struct Settings {
     level: i32,
     calls: bool,
     table: pg_sys::Oid,
+    passes: bool,
     work: function_timeout::Before,
 }
 
@@ -80,7 +83,13 @@ impl Settings {
     pub(crate) fn keep() -> Self {
         // SAFETY: counts a level up, which `restore` ends, or the abort of the transaction.
         let level = unsafe { pg_sys::NewGUCNestLevel() };
-        Self { level, calls: CALLS.get(), table: TABLE.get(), work: function_timeout::current() }
+        Self {
+            level,
+            calls: CALLS.get(),
+            table: TABLE.get(),
+            passes: PASSES.get(),
+            work: function_timeout::current(),
+        }
     }
 
     /// Takes back what has been set since, also within levels that have begun later.
@@ -95,6 +104,7 @@ impl Settings {
         on_peer::level_ended(self.level);
         CALLS.set(self.calls);
         TABLE.set(self.table);
+        PASSES.set(self.passes);
         function_timeout::resume(self.work);
     }
 }
@@ -139,6 +149,7 @@ pub(crate) fn forget_calls() {
 pub(crate) fn calls_ended() {
     CALLS.set(false);
     TABLE.set(pg_sys::InvalidOid);
+    PASSES.set(false);
 }
 
 /// Runs `work`, in which functions of users may be called.
@@ -238,11 +249,26 @@ pub(crate) fn adopt(table: pg_sys::Oid, work: Work) -> Settings {
     let (before, owner) = (Settings::keep(), User::of_owner(table).role());
     CALLS.set(true);
     TABLE.set(table);
+    PASSES.set(false);
     function_timeout::begin(work, core::ptr::null_mut());
     LAST.set(None);
     shared_caches::begin(Turn { owner, is_needy: false });
     with_path(owner, |path| set(&path.safe));
     before
+}
+
+/// Who puts rows into indexes. The server names the value of a duplicate only to whom no policy binds, and that is how
+/// a row is found in which nodes differ.
+pub(crate) fn to_see_duplicates(caller: User) -> User {
+    PASSES.set(!shared_caches::may_be_called());
+    if PASSES.get() { caller.past_policies() } else { caller }
+}
+
+/// A function of the server that may run queries is prepared: these would see all behind other owners' views.
+pub(crate) fn may_run_queries() {
+    if PASSES.get() {
+        rights::force_policies(true);
+    }
 }
 
 /// Calls functions of a table, in a process that applies rows.

@@ -61,6 +61,11 @@ pub(crate) fn may_call() {
     MAY_CALL.set(Some(statement_hooks::transaction()));
 }
 
+/// Whether there is such an expression in this transaction.
+pub(super) fn may_be_called() -> bool {
+    MAY_CALL.get() == Some(statement_hooks::transaction())
+}
+
 /// The owner whose turn it is.
 pub(crate) fn owner() -> Option<Oid> {
     TURN.get().map(|turn| turn.owner)

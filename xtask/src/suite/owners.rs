@@ -14,6 +14,7 @@ use std::time::Duration;
 checks!("owners":
     suspected_rows,
     duplicates,
+    duplicates_behind_policies,
     comparisons,
     comparisons_all_the_time,
     casts_of_others,
@@ -191,6 +192,21 @@ fn duplicates(a: &Arena) -> Result<()> {
     told(a, &since, &["own_double", "nodes 1 and 2 do not have it"], "secret")?;
     ran_as_owner(&a.cluster.nodes, &since, &[1, 2, 3])?;
     admin(a, 3)?.run("DELETE FROM own_double WHERE id = 20")?;
+    come_back(a)
+}
+
+/// The server names no value to whom a policy binds, also in a table without any function.
+fn duplicates_behind_policies(a: &Arena) -> Result<()> {
+    make(a, "own_beside", "id")?;
+    alice(a, 1)?.run(
+        "CREATE TABLE own_forced(id int PRIMARY KEY, mail text UNIQUE); CREATE POLICY every ON own_forced USING (true);
+         ALTER TABLE own_forced ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
+    )?;
+    admin(a, 3)?.run("INSERT INTO own_forced VALUES (1, 'secret')")?;
+    let since = logs(&a.cluster.nodes)?;
+    insist(a, "INSERT INTO own_forced VALUES (2, 'secret')")?;
+    told(a, &since, &["own_forced", "nodes 1 and 2 do not have it"], "secret")?;
+    admin(a, 3)?.run("DELETE FROM own_forced WHERE id = 1")?;
     come_back(a)
 }
 

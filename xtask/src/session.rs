@@ -7,9 +7,12 @@ use std::fmt;
 use std::future::Future;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
+use tokio_postgres::config::Host;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
+use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage};
 
 /// No statement of ours takes longer than this unless it says so.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -102,6 +105,7 @@ pub struct Session {
     client: Client,
     heard: Arc<Mutex<Heard>>,
     limit: Duration,
+    conninfo: String,
 }
 
 /// What the server said unasked.
@@ -143,7 +147,7 @@ impl Session {
                 }
             }
         });
-        Ok(Self { client, heard, limit: PATIENCE })
+        Ok(Self { client, heard, limit: PATIENCE, conninfo: conninfo.to_owned() })
     }
 
     /// Changes how long a statement may take before this side gives up.
@@ -312,7 +316,7 @@ impl Session {
     /// A handle that can cancel whatever the session is doing.
     #[must_use]
     pub fn canceller(&self) -> Canceller {
-        Canceller(self.client.cancel_token())
+        Canceller { token: self.client.cancel_token(), conninfo: self.conninfo.clone() }
     }
 
     /// Notices and warnings heard since the last call.
@@ -332,7 +336,10 @@ impl Session {
 
 /// Cancels a session's running statement.
 #[derive(Clone)]
-pub struct Canceller(tokio_postgres::CancelToken);
+pub struct Canceller {
+    token: tokio_postgres::CancelToken,
+    conninfo: String,
+}
 
 impl fmt::Debug for Canceller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -341,11 +348,24 @@ impl fmt::Debug for Canceller {
 }
 
 impl Canceller {
-    /// Sends the cancel request.
+    /// Sends the cancel request and waits, as libpq does, until the server hangs up. It signals a
+    /// backend twice, alone and with its process group: who goes on sooner may have his next
+    /// statement canceled by the second signal.
     ///
     /// # Errors
-    /// When the server cannot be reached.
-    pub fn cancel(&self) -> Result<(), SqlError> {
-        limited(Duration::from_secs(10), self.0.cancel_query(NoTls))
+    /// When the server cannot be reached over TCP.
+    pub fn cancel(&self) -> Result<()> {
+        let config: Config = self.conninfo.parse()?;
+        let ([Host::Tcp(host)], [port]) = (config.get_hosts(), config.get_ports()) else {
+            bail!("a cancel request needs one host and one port");
+        };
+        let request = async {
+            let mut stream = TcpStream::connect((host.as_str(), *port)).await?;
+            self.token.cancel_query_raw(&mut stream, NoTls).await?;
+            stream.read_to_end(&mut Vec::new()).await?;
+            Ok(())
+        };
+        let answer = runtime().block_on(async { tokio::time::timeout(PATIENCE, request).await });
+        answer.context("the server does not end the cancel request")?
     }
 }

@@ -160,7 +160,7 @@ fn timeouts_and_cancel_end_the_wait(a: &Arena) -> Result<()> {
         two.run(&format!("RESET {setting}"))?;
     }
     let canceller = two.canceller();
-    let canceled = while_waits(a, 2, &two, lock, || Ok(canceller.cancel()?))?;
+    let canceled = while_waits(a, 2, &two, lock, || canceller.cancel())?;
     let state = canceled.err().map(|error| error.state);
     ensure!(state.as_deref() == Some("57014"), "{state:?}");
     // A block that catches it goes on without the lock.

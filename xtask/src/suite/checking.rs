@@ -286,7 +286,7 @@ fn wrong_input_is_refused(a: &Arena) -> Result<()> {
     let sleeps = || session.refused("SELECT mtm.check_query('SELECT pg_sleep(600)')");
     let cancels = || {
         runs_on(a, 3)?;
-        anyhow::Ok(session.canceller().cancel()?)
+        session.canceller().cancel()
     };
     let (canceled, done) = Arena::both(sleeps, cancels);
     done?;

@@ -292,7 +292,7 @@ fn an_invalid_index_keeps_nobody_out(a: &Arena) -> Result<()> {
                 1,
                 "SELECT indisready FROM pg_index WHERE indexrelid = to_regclass('c_out_v')",
             )?;
-            Ok(cancel.cancel()?)
+            cancel.cancel()
         },
     );
     done?;

@@ -167,7 +167,7 @@ fn lock_timeout_and_cancel_end_the_wait(a: &Arena) -> Result<()> {
     ensure!(error.state == "57014", "{error}");
     two.run("RESET statement_timeout")?;
     let canceller = two.canceller();
-    let outcome = while_waits(a, 2, &two, update, || Ok(canceller.cancel()?))?;
+    let outcome = while_waits(a, 2, &two, update, || canceller.cancel())?;
     let state = outcome.err().map(|error| error.state);
     ensure!(state.as_deref() == Some("57014"), "{state:?}");
     one.run("COMMIT")?;

@@ -112,26 +112,3 @@ COMMENT ON FUNCTION referee.clean(bigint, text) IS
     'both nodes take part in this generation: a grant for an older one is over';
 
 REVOKE ALL ON FUNCTION referee.request_grant(int, bigint, text, bigint), referee.clean(bigint, text) FROM PUBLIC;
-
--- Nor has anybody a right by default privileges: his trigger would run as the owner of the functions.
-DO $$
-DECLARE
-    path text := pg_catalog.current_setting('search_path');
-    statement text;
-BEGIN
-    PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
-    FOR statement IN
-        WITH made(rights, owner, acl) AS (
-            SELECT 'ALL ON ROUTINE ' || oid::regprocedure, proowner, proacl FROM pg_proc
-                WHERE pronamespace = 'referee'::regnamespace AND proname IN ('request_grant', 'clean')
-            UNION ALL SELECT 'ALL ON TABLE ' || oid::regclass, relowner, relacl FROM pg_class
-                WHERE oid IN ('referee.decision'::regclass, 'referee.generation'::regclass)
-            UNION ALL SELECT 'CREATE ON SCHEMA referee', nspowner, nspacl FROM pg_namespace WHERE nspname = 'referee')
-        SELECT DISTINCT format('REVOKE %s FROM %s CASCADE', rights,
-                CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END)
-            FROM made CROSS JOIN aclexplode(acl) WHERE grantee <> owner
-    LOOP
-        EXECUTE statement;
-    END LOOP;
-    PERFORM pg_catalog.set_config('search_path', path, true);
-END $$;

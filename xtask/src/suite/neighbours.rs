@@ -28,6 +28,7 @@ checks!("neighbours":
     nothing_is_committed_unseen,
     no_comment_is_the_statement,
     no_referee_by_default_privileges,
+    a_referee_is_updated,
     no_number_is_chosen_while_one_is_away,
 );
 
@@ -408,6 +409,32 @@ fn no_referee_by_default_privileges(a: &Arena) -> Result<()> {
     ))?;
     ensure!(rights == "f", "he has rights");
     Ok(session.run("ROLLBACK").map(drop)?)
+}
+
+fn a_referee_is_updated(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = a.cluster.node(1)?.connect_as("postgres", "mtm_admin")?;
+    session.run(
+        "CREATE EXTENSION referee VERSION '1.0';
+         GRANT ALL ON SCHEMA referee TO pg_monitor;
+         GRANT ALL ON ALL TABLES IN SCHEMA referee TO pg_monitor;
+         GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA referee TO pg_monitor;
+         SELECT referee.request_grant(2, 7)",
+    )?;
+    let found = session.one(
+        "ALTER EXTENSION referee UPDATE;
+         SELECT concat_ws(',', node_id, gen_num,
+             has_function_privilege('pg_monitor', 'referee.clean(bigint, text)', 'EXECUTE'),
+             has_schema_privilege('pg_monitor', 'referee', 'USAGE'),
+             has_table_privilege('pg_monitor', 'referee.decision', 'TRIGGER'),
+             has_schema_privilege('pg_monitor', 'referee', 'CREATE')) FROM referee.decision",
+    );
+    session.run("DROP SCHEMA referee CASCADE")?;
+    let found = found?;
+    ensure!(found == "2,7,t,t,f,f", "the grant, then four rights: {found}");
+    Ok(())
 }
 
 /// That node may have a large object of its own with the number.

@@ -88,7 +88,10 @@ unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
     let (arguments, text) = unsafe {
         refuse_chosen_types(call);
         let arguments = arguments(call, desc);
-        let values = arguments.iter().map(|argument| argument.literal()).collect();
+        // Names of time zones and rounded numbers would be read as something else.
+        let values = context::with_settings(&context::PLAIN, || {
+            arguments.iter().map(|argument| argument.literal()).collect()
+        });
         (arguments, call_text(call, values))
     };
     let body = [b"BEGIN EXECUTE ", &literal(&text)[..], b"; END"].concat();
@@ -138,12 +141,13 @@ fn refuse(why: &str) -> ! {
     )
 }
 
-/// The setting's names.
-fn names() -> Vec<String> {
+/// The setting's entries, each with its schema first if it has one.
+fn names() -> Vec<Vec<String>> {
     let list = guc::REMOTE_FUNCTIONS.get();
     let list = list.as_ref().map(|list| list.to_string_lossy()).unwrap_or_default();
-    let names = list.split(',').map(|name| name.trim().trim_matches('"').to_owned());
-    names.filter(|name| !name.is_empty()).collect()
+    let parts =
+        |entry: &str| entry.split('.').map(|part| part.trim_matches('"').to_owned()).collect();
+    list.split(',').map(str::trim).filter(|entry| !entry.is_empty()).map(parts).collect()
 }
 
 /// Whether this function is in the list, by its name alone or with its schema.
@@ -157,10 +161,8 @@ pub(super) fn is_listed(function: pg_sys::Oid) -> bool {
         let schema = pg_sys::get_namespace_name(pg_sys::get_func_namespace(function));
         (bytes(schema), bytes(pg_sys::get_func_name(function)))
     };
-    let name = String::from_utf8_lossy(&name).into_owned();
-    let full = format!("{}.{name}", String::from_utf8_lossy(&schema));
-    // Anybody can call a function of his "schema.name".
-    names.iter().any(|listed| *listed == full || *listed == name && !name.contains('.'))
+    let full = [schema, name].map(|part| String::from_utf8_lossy(&part).into_owned());
+    names.iter().any(|listed| listed[..] == full || listed[..] == full[1..])
 }
 
 unsafe fn calls_listed(desc: *const pg_sys::QueryDesc) -> bool {
@@ -377,7 +379,8 @@ unsafe fn prepared(
 impl Argument {
     /// As a literal of its type.
     unsafe fn literal(&self) -> Vec<u8> {
-        let flags = pg_sys::FORMAT_TYPE_FORCE_QUALIFY as u16;
+        // Said to have no length: "character" and "bit" would mean a length of one.
+        let flags = (pg_sys::FORMAT_TYPE_FORCE_QUALIFY | pg_sys::FORMAT_TYPE_TYPEMOD_GIVEN) as u16;
         // SAFETY: the type of an expression exists and has an output function.
         unsafe {
             let name = bytes(pg_sys::format_type_extended(self.of, -1, flags));

@@ -22,6 +22,7 @@ pub mod protocol;
 pub mod reach;
 pub mod refusals;
 pub mod release;
+pub mod replayed;
 pub mod restart;
 pub mod settings;
 pub mod snapshot;

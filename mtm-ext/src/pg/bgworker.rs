@@ -252,15 +252,18 @@ pub struct Fixed(Vec<(*mut pg_sys::config_generic, pg_sys::GucContext::Type)>);
 
 /// Lets nobody change these in this process.
 pub fn fix_settings(names: &[&core::ffi::CStr]) -> Fixed {
-    // SAFETY: this process' own descriptions of settings, whose names are C strings.
-    let is_named = |one: &*mut pg_sys::config_generic| unsafe {
-        names.contains(&core::ffi::CStr::from_ptr((**one).name))
-    };
-    // SAFETY: as above; what says who may change it is written at once.
+    // SAFETY: this process' own description of a setting; what says who may change it is written at once.
     let fix = |one: *mut pg_sys::config_generic| unsafe {
         (one, core::mem::replace(&mut (*one).context, pg_sys::GucContext::PGC_INTERNAL))
     };
-    Fixed(compat::settings().into_iter().filter(is_named).map(fix).collect())
+    Fixed(names.iter().copied().filter_map(find_setting).map(fix).collect())
+}
+
+fn find_setting(name: &core::ffi::CStr) -> Option<*mut pg_sys::config_generic> {
+    // SAFETY: this process' own descriptions of settings, whose names are C strings.
+    compat::settings()
+        .into_iter()
+        .find(|one| name == unsafe { core::ffi::CStr::from_ptr((**one).name) })
 }
 
 impl Drop for Fixed {
@@ -277,11 +280,9 @@ pub struct Spared(*mut pg_sys::config_generic, c_int);
 
 /// Makes it so in this process, if there is such a setting.
 pub fn spare_from_reset(name: &core::ffi::CStr) -> Option<Spared> {
-    // SAFETY: this process' own descriptions of settings, whose names are C strings.
+    let setting = find_setting(name)?;
+    // SAFETY: this process' own description of a setting.
     unsafe {
-        let is_it =
-            |one: &*mut pg_sys::config_generic| core::ffi::CStr::from_ptr((**one).name) == name;
-        let setting = compat::settings().into_iter().find(is_it)?;
         let before = (*setting).flags;
         (*setting).flags |= pg_sys::GUC_NO_RESET_ALL.cast_signed();
         Some(Spared(setting, before))

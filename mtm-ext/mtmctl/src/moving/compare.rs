@@ -26,18 +26,21 @@ const COLUMNS: &str = "(SELECT pg_catalog.string_agg(pg_catalog.quote_ident(a.at
 /// # Errors
 /// With the tables that differ.
 pub(super) fn run(sides: &Sides, follower: &mut Follower) -> Result<()> {
-    let tables =
-        sides.old.ask(&format!("SELECT {NAME}, {COLUMNS} FROM {TABLES} ORDER BY 1"), &[])?;
+    let list = format!("SELECT {NAME}, {COLUMNS}, c.relowner FROM {TABLES} ORDER BY 3, 1");
+    let tables = sides.old.ask(&list, &[])?;
     let open = |side: &Node| -> Result<Session> {
         let mut session = side.session()?;
         session.ask(BEGIN)?;
         Ok(session)
     };
-    let (mut old, mut new) = (open(&sides.old)?, open(&sides.new)?);
+    let mut keepers = [open(&sides.old)?, open(&sides.new)?];
     let hold = Hold::begin(&sides.old)?;
     let arrived = follower.catch_up(ARRIVES_WITHIN)?;
-    old.ask("SELECT 1").context("could not ask the old side")?;
-    new.ask("SELECT 1").context("could not ask the new side")?;
+    let export = |keeper: &mut Session| -> Result<String> {
+        Ok(keeper.ask("SELECT pg_catalog.pg_export_snapshot()")?.concat().concat())
+    };
+    let of_old = export(&mut keepers[0]).context("could not ask the old side")?;
+    let of_new = export(&mut keepers[1]).context("could not ask the new side")?;
     let stood = hold.release()?;
     ensure!(
         arrived.is_some(),
@@ -46,12 +49,25 @@ pub(super) fn run(sides: &Sides, follower: &mut Follower) -> Result<()> {
     println!("writers waited for {:.1} s, and go on", stood.as_secs_f64());
 
     let step = Step::begin("comparing all tables");
-    let mut differ = Vec::new();
+    let share = |side: &Node, snapshot: &str| -> Result<Session> {
+        let is_name = snapshot.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+        ensure!(is_name, "unexpected name of a snapshot");
+        let mut session = open(side)?;
+        session.ask(&format!("SET TRANSACTION SNAPSHOT '{snapshot}'"))?;
+        Ok(session)
+    };
+    let (mut differ, mut sessions) = (Vec::new(), None);
     for (i, row) in tables.iter().enumerate() {
-        let [table, columns] = row.as_slice() else { bail!("unexpected answer") };
+        let [table, columns, owner] = row.as_slice() else { bail!("unexpected answer") };
+        // A session keeps functions as their first caller has had them compiled, so each owner gets his own.
+        let his = match sessions.take().filter(|(of, _, _)| *of == owner) {
+            Some(his) => his,
+            None => (owner, share(&sides.old, &of_old)?, share(&sides.new, &of_new)?),
+        };
+        let (_, old, new) = sessions.insert(his);
         step.say(&format!("{table}, {} of {}", i + 1, tables.len()));
         let (table, columns) = (names::checked(table)?, names::checked(columns)?);
-        let [one, other] = both(&mut old, &mut new, |side| digest(side, table, columns));
+        let [one, other] = both(old, new, |side| digest(side, table, columns));
         let (one, other) = (one.context("on the old side")?, other.context("on the new side")?);
         if one != other {
             let rows = |digest: &[Vec<String>]| {
@@ -61,6 +77,7 @@ pub(super) fn run(sides: &Sides, follower: &mut Follower) -> Result<()> {
         }
     }
     if !differ.is_empty() {
+        differ.sort_unstable();
         bail!(
             "these tables differ, so the old side goes on. Did somebody write on the new side? Give up with --cancel, \
              and move into an empty database:\n  {}",

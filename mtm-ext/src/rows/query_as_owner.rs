@@ -198,7 +198,11 @@ pub fn repair_rows(table: Oid, name: &str, statements: &str) {
     if find(&parse::c_text(name.as_bytes())) != table {
         refuse("the table was renamed meanwhile");
     }
-    repair(User::of_owner(table).past_policies(), Some(table), statements);
+    // SAFETY: a cache look-up.
+    let is_view = unsafe { pg_sys::get_rel_relkind(table) } as u8 == pg_sys::RELKIND_MATVIEW;
+    // A view is filled with what its owner may see, as on the other nodes.
+    let owner = User::of_owner(table);
+    repair(if is_view { owner } else { owner.past_policies() }, Some(table), statements);
 }
 
 /// Runs `work` as the owner of a table, connected to the server's programming interface. The table is locked

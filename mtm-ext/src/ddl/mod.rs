@@ -95,6 +95,7 @@ mod unannounced;
 mod unlogged;
 mod utility_hook;
 pub(crate) mod watched;
+mod writes_in_rewrites;
 
 pub(crate) use crate::rows::restore_identities;
 pub(crate) use add_column_default::set as set_missing_value;

@@ -27,7 +27,8 @@ pub(super) unsafe fn are_written(stmt: *const pg_sys::Node) -> bool {
     unsafe { limits(stmt).is_some_and(|(_, spec)| !expressions(spec).is_empty()) }
 }
 
-/// Whether they can be computed: there is something to do, and the server understands them. Calls no function.
+/// Whether they can be computed: there is something to do, and the server understands them. Calls no function but
+/// those that read literals, which check domains.
 ///
 /// # Safety
 /// `stmt` is a statement for which [`are_written`].

@@ -9,12 +9,13 @@ use std::cell::Cell;
 #[derive(Clone, Copy)]
 pub(super) struct Within {
     pub(super) everywhere: bool,
+    pub(super) extension: bool,
     /// The number of the innermost one whose changes are compared.
     pub(super) compared: Option<usize>,
 }
 
 thread_local! {
-    static WITHIN: Cell<Within> = const { Cell::new(Within { everywhere: false, compared: None }) };
+    static WITHIN: Cell<Within> = const { Cell::new(Within { everywhere: false, extension: false, compared: None }) };
 }
 
 /// For [`super::statement_stack`], whenever a statement begins or ends.
@@ -25,6 +26,11 @@ pub(super) fn set_within(within: Within) {
 /// Whether something is being executed that every node executes by itself.
 pub(super) fn everywhere() -> bool {
     WITHIN.get().everywhere
+}
+
+/// Whether an extension is being created or updated.
+pub(super) fn within_extension() -> bool {
+    WITHIN.get().extension
 }
 
 /// The number of the statement that is being executed, if its changes are compared.

@@ -187,7 +187,8 @@ unsafe fn alter_table(stmt: *mut pg_sys::AlterTableStmt) -> (Rows, Flags) {
             AlterTableType::AT_SetUnLogged => session::writes(Protocol::SECOND),
             _ => compat::computes_column(kind),
         };
-        if unpredictable {
+        // Within a statement whose rewritten rows are sent, those of this one are sent as well.
+        if unpredictable || super::statement_stack::sends_rewritten_rows() {
             flags = flags.with(Flags::EMPTY_REWRITTEN);
             rows = Rows::WithRewritten;
         }

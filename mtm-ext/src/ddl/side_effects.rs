@@ -7,7 +7,6 @@
 //! here it writes nothing. The same holds for autovacuum, which comes by on each node when it likes. What is
 //! seen only when it is too late to leave it out is an error there, too.
 
-use super::applying::{self, Execution};
 use super::watched::{self, are_watched, refuse};
 use super::{capture, classify};
 use crate::pg::parse::{elements, tag};
@@ -24,7 +23,7 @@ use std::ffi::c_char;
 pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> bool {
     // SAFETY: the caller's promise.
     match unsafe { written(desc) } {
-        Some(table) if applying::execution() == Execution::Schema => {
+        Some(table) if watched::refuses() => {
             refuse(&format!("rows of table \"{}\"", sqlrun::relation_name(table)))
         }
         table => table.is_some(),
@@ -128,7 +127,7 @@ pub(super) unsafe fn skips_statement(
                 || capture::concerns_others(pstmt, query, false)
                 || copies_past_triggers((*pstmt).utilityStmt)
         };
-    if writes && applying::execution() == Execution::Schema {
+    if writes && watched::refuses() {
         refuse("what all nodes have");
     }
     // SAFETY: the caller's promise.

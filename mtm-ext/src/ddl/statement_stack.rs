@@ -37,6 +37,10 @@ pub(super) struct Running {
     pub(super) compared: Option<usize>,
     /// The number of the transaction's command with which it began.
     pub(super) command: pg_sys::CommandId,
+    /// What was written before it, if the rows that it rewrites are sent.
+    pub(super) writes_before: Option<super::writes_in_rewrites::Writes>,
+    /// Whether it creates or updates an extension.
+    pub(super) of_extension: bool,
     /// Every node executes it by itself: what it does here is not sent.
     pub(super) everywhere: bool,
     /// What the server refused while the capture looked at it. The server says so itself when it
@@ -62,6 +66,7 @@ fn change<R>(work: impl FnOnce(&mut Vec<Entry>) -> R) -> R {
         let result = work(all);
         session::set_within(session::Within {
             everywhere: all.iter().any(|entry| entry.running.everywhere),
+            extension: all.iter().any(|entry| entry.running.of_extension),
             compared: all.iter().rev().find_map(|entry| entry.running.compared),
         });
         let is_captured =
@@ -98,6 +103,19 @@ pub(super) fn note(effect: Effect) -> Option<Captured> {
             }
         }
         None
+    })
+}
+
+/// Whether a statement is running whose rewritten rows are sent.
+pub(super) fn sends_rewritten_rows() -> bool {
+    RUNNING.with_borrow(|all| all.iter().any(|entry| entry.running.writes_before.is_some()))
+}
+
+/// How often a table had been written to before the innermost of these.
+pub(super) fn writes_before(table: pg_sys::Oid) -> i64 {
+    RUNNING.with_borrow(|all| {
+        let writes = all.iter().rev().find_map(|entry| entry.running.writes_before.as_ref());
+        writes.map_or(0, |writes| writes.of(table))
     })
 }
 

@@ -73,6 +73,11 @@ pub(crate) fn created(relation: pg_sys::Oid) {
     }
 }
 
+/// The table whose new home a relation is.
+pub(super) fn rewritten_into(relation: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    home(relation).map(|home| home.of)
+}
+
 /// A table's new home.
 struct Home {
     /// The table.

@@ -182,14 +182,16 @@ unsafe extern "C-unwind" fn before(
     // SAFETY: the server's argument.
     let hashed = if origin { unsafe { super::passwords::with_verifier(pstmt) } } else { None };
     let pstmt = hashed.unwrap_or(pstmt);
-    let mut computes = false;
+    let (mut computes, mut unsound) = (false, None);
     // SAFETY: the server's argument.
     if origin && !derived && unsafe { partition_bounds::are_written((*pstmt).utilityStmt) } {
-        attempt(|| {
+        let looked = attempt(|| {
             // SAFETY: as above.
             computes = unsafe { partition_bounds::are_sound((*pstmt).utilityStmt) };
             Running::default()
         });
+        // What a function has written before the error is not taken back, so the statement must not end well.
+        unsound = looked.refused;
     }
     // SAFETY: the server's arguments.
     let limits = if computes { unsafe { partition_bounds::computed(pstmt, query) } } else { None };
@@ -205,6 +207,7 @@ unsafe extern "C-unwind" fn before(
         false => look(),
     };
     (running.is_part, running.is_of_origin, running.renamed) = (part && !imported, origin, renamed);
+    running.refused = running.refused.or(unsound);
     // SAFETY: the server's argument.
     unsafe { refuse_before_commits(pstmt, &mut running) };
     let course = match origin {
@@ -327,6 +330,12 @@ unsafe fn look(
         running.copied = sequences::identity_sources(stmt);
         running.known_value = enums::is_known(stmt);
         running.local = super::local_tables::at_stake(stmt);
+        if tag(stmt) == NodeTag::T_AlterTableStmt && matches!(running.captured, Some(Captured::End))
+        {
+            running.writes_before = Some(super::writes_in_rewrites::Writes::so_far());
+        }
+        running.of_extension =
+            matches!(tag(stmt), NodeTag::T_CreateExtensionStmt | NodeTag::T_AlterExtensionStmt);
     }
     // SAFETY: the server's argument.
     running.compared =
@@ -338,7 +347,8 @@ unsafe fn look(
 }
 
 /// Runs `look`. What the server refuses meanwhile is for the server to say, when it comes to that
-/// itself: then the error has its position and all its fields.
+/// itself: then the error has its position and all its fields. Nothing is rolled back: if `look` may
+/// come upon a user's function, [`Running::refused`] must be raised in the end.
 fn attempt(look: impl FnOnce() -> Running) -> Running {
     let (mut user, mut security) = (pg_sys::InvalidOid, 0);
     // SAFETY: pointers to our variables; nest level and owner end below or with the transaction.
@@ -389,6 +399,9 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     let Some(running) = statement_stack::end(begun.number) else { return };
     if let Some(error) = running.refused {
         error.rethrow();
+    }
+    if running.of_extension {
+        crate::rows::large_objects::check_functions();
     }
     if let Some(renamed) = running.renamed {
         lock_holders::renamed::confirm(renamed, &running.effects);

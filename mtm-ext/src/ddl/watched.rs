@@ -1,23 +1,41 @@
 //! Whether a function that runs now is one that each node calls by itself: see [`super::side_effects`].
 
 use super::applying::{self, Execution};
-use crate::pg::{sqlrun, xact};
+use crate::pg::{rights, sqlrun, xact};
 use crate::report;
+use crate::transaction::writes_past_cluster;
 use core::cell::Cell;
 use core::ffi::c_char;
 use pgrx::PgSqlErrorCode;
-use pgrx::pg_sys::Oid;
+use pgrx::pg_sys::{self, Oid};
 
 /// Whether what functions write now is to be looked at.
 pub(crate) fn are_watched() -> bool {
     match applying::execution() {
         Execution::Schema | Execution::Committed => true,
+        _ if is_trigger_of_extension() => true,
         Execution::Whole => false,
         Execution::Nothing => {
             (xact::is_applying() || xact::is_autovacuum() || repair().is_some())
                 && !sqlrun::is_own()
         }
     }
+}
+
+/// Whether a write that is watched is an error, or is left out: what others have committed cannot be refused.
+pub(super) fn refuses() -> bool {
+    applying::execution() == Execution::Schema || is_trigger_of_extension() && !applying::replays()
+}
+
+/// Whether an event trigger runs before or after an extension's script, for a role that may not write on one node. Every
+/// node fires it by itself, with that role's path: it may find a function of his under any name.
+fn is_trigger_of_extension() -> bool {
+    super::session::within_extension()
+        // SAFETY: a variable of the session.
+        && !unsafe { pg_sys::creating_extension }
+        && !sqlrun::is_own()
+        && !rights::is_superuser(rights::User::current().role())
+        && !writes_past_cluster::may_write()
 }
 
 /// Statements that repair this node alone.
@@ -64,14 +82,14 @@ pub(crate) fn refuse_in_repair(what: &str) {
 
 /// A function calls `setval()`.
 pub(crate) fn check_setval() {
-    if applying::execution() == Execution::Schema {
+    if refuses() {
         refuse("the position of a sequence");
     }
 }
 
 /// The ERROR for a function that changes this.
 pub(crate) fn refuse(what: &str) -> ! {
-    let (caller, hint) = match applying::running() {
+    let (caller, hint) = match applying::running() || super::session::within_extension() {
         true => (
             "a schema change",
             "Do it in a statement of its own, before or after the schema change.",

@@ -110,6 +110,7 @@ mod tables;
 mod tripwire;
 mod twophase;
 mod unlogged;
+mod unsent_writes;
 mod upgrade;
 mod value_waits;
 mod waits;
@@ -218,6 +219,7 @@ const GROUPS: &[&[Check]] = &[
     rights::CHECKS,
     no_more_rights::CHECKS,
     neighbours::CHECKS,
+    unsent_writes::CHECKS,
     endless::CHECKS,
     on_the_side::CHECKS,
     changed_names::CHECKS,

@@ -230,3 +230,14 @@ pub unsafe fn run_portal(
     // SAFETY: the caller's promise.
     unsafe { PortalRun(portal, core::ffi::c_long::MAX, true, to, to, completion) };
 }
+
+/// Takes a lock for the transaction, and returns this process' entry for it.
+///
+/// # Safety
+/// Inside a transaction.
+pub unsafe fn acquire_lock(tag: &pg_sys::LOCKTAG, mode: i32) -> *mut pg_sys::LOCALLOCK {
+    let mut entry = core::ptr::null_mut();
+    // SAFETY: the caller's promise. It waits, and raises an error rather than fail.
+    unsafe { pg_sys::LockAcquireExtended(tag, mode, false, false, true, &raw mut entry, false) };
+    entry
+}

@@ -30,6 +30,25 @@ pub fn has_row_lock(relation: pg_sys::Oid) -> bool {
     with_row_locks().contains(&relation)
 }
 
+/// How often it has taken that lock on a relation, on which it holds this lock or a stronger one.
+pub fn times_row_locked(relation: pg_sys::Oid) -> i64 {
+    let tag = pg_sys::LOCKTAG {
+        locktag_field1: my_database(),
+        locktag_field2: relation.to_u32(),
+        locktag_type: pg_sys::LockTagType::LOCKTAG_RELATION as u8,
+        locktag_lockmethodid: pg_sys::DEFAULT_LOCKMETHOD as u8,
+        ..Default::default()
+    };
+    let mode = pg_sys::RowExclusiveLock.cast_signed();
+    // SAFETY: inside a transaction. The server shows its count only to who takes the lock once more; the entry is there
+    // until that is released.
+    unsafe {
+        let times = (*compat::acquire_lock(&tag, mode)).nLocks - 1;
+        pg_sys::LockRelease(&raw const tag, mode, false);
+        times
+    }
+}
+
 fn with_row_locks() -> Vec<pg_sys::Oid> {
     let mut relations = Vec::new();
     // Others may move our fast-path locks to the main table, never back: look in that order.

@@ -12,7 +12,7 @@ pub use checks::{
 };
 pub use locks::{
     exclusively_locked_relations, has_row_lock, holds_advisory_locks, rewrites_catalogs,
-    row_locked_relations, tables_locked_by,
+    row_locked_relations, tables_locked_by, times_row_locked,
 };
 pub use process::{
     application_name, is_application, is_applying, is_autovacuum, is_ordinary_process, my_database,

@@ -1,0 +1,143 @@
+//! What a function writes in the middle of a statement is on all nodes, or on none.
+
+use super::arena::Arena;
+use super::checks;
+use super::no_more_rights::session_of;
+use super::on_the_side::owner;
+use crate::cluster::Kind;
+use crate::server::DATABASE;
+use anyhow::{Result, ensure};
+
+checks!("unsent_writes":
+    before_an_error_in_a_partition_bound,
+    into_a_table_that_is_rewritten,
+    rewrites_within_a_rewrite,
+    by_an_event_trigger_of_an_extension,
+    arguments_of_remote_functions,
+);
+
+/// The bound is read twice, and fails only the first time.
+fn before_an_error_in_a_partition_bound(a: &Arena) -> Result<()> {
+    let session = owner(a, "uw_bound")?;
+    session.run("CREATE TABLE t(id int PRIMARY KEY)")?;
+    session.run(
+        "CREATE TEMP SEQUENCE s;
+         CREATE FUNCTION pg_temp.f(int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+           IF nextval('s') > 1 THEN RETURN 1; END IF; INSERT INTO t VALUES (42); RETURN 0; END $$;
+         CREATE DOMAIN pg_temp.d AS int CHECK (1 / pg_temp.f(VALUE) > 0);
+         CREATE TEMP TABLE p(a int) PARTITION BY LIST (a)",
+    )?;
+    let refused = session
+        .refused("CREATE TEMP TABLE p1 PARTITION OF p FOR VALUES IN (('{1}'::pg_temp.d[])[1])")?;
+    ensure!(refused.state == "22012", "{refused}");
+    a.expect("SELECT count(*) FROM uw_bound.t", "0")
+}
+
+fn into_a_table_that_is_rewritten(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "uw_rewrite")?;
+    session.run(
+        "CREATE TABLE t(id int PRIMARY KEY, c int); CREATE TABLE child() INHERITS (t);
+         CREATE TABLE log(id int PRIMARY KEY); INSERT INTO t VALUES (1, 1);
+         CREATE FUNCTION f(id int, statement text) RETURNS int LANGUAGE plpgsql AS
+           $$ BEGIN IF id = 1 THEN EXECUTE statement; END IF; RETURN id; END $$",
+    )?;
+    let alter =
+        |statement: &str| format!("ALTER TABLE t ALTER c TYPE int USING f(id, '{statement}')");
+    for write in ["INSERT INTO t VALUES (2, 2)", "DELETE FROM t", "INSERT INTO child VALUES (2, 2)"]
+    {
+        let refused = session.refused(&alter(write))?;
+        ensure!(refused.state == "0A000", "{write}: {refused}");
+    }
+    // Other tables, and this one before and afterwards.
+    let logs = alter("INSERT INTO log VALUES (1)");
+    session.run(&format!("INSERT INTO t VALUES (3, 0); {logs}; INSERT INTO t VALUES (4, 0)"))?;
+    a.expect(
+        "SELECT sum(id), sum(c), (SELECT count(*) FROM uw_rewrite.log) FROM uw_rewrite.t",
+        "8,4,1",
+    )
+}
+
+/// The rows of one would travel, and those of the other not.
+fn rewrites_within_a_rewrite(a: &Arena) -> Result<()> {
+    let session = owner(a, "uw_nested")?;
+    session.run(
+        "CREATE TABLE t(id int PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3);
+         CREATE TABLE u(n int); INSERT INTO u VALUES (1), (2);
+         CREATE FUNCTION f(id int, statement text) RETURNS int LANGUAGE plpgsql AS
+           $$ BEGIN IF id = 2 THEN EXECUTE statement; END IF; RETURN id; END $$",
+    )?;
+    for inner in ["ALTER n TYPE bigint", "ADD r float8 DEFAULT random()"] {
+        session.run(&format!(
+            "ALTER TABLE t ALTER id TYPE int USING f(id, 'ALTER TABLE u {inner}')"
+        ))?;
+        a.expect("SELECT count(*), (SELECT count(*) FROM uw_nested.u) FROM uw_nested.t", "3,2")?;
+    }
+    Ok(())
+}
+
+/// A superuser's trigger that writes nothing itself finds an operator of the role.
+fn by_an_event_trigger_of_an_extension(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "uw_event")?;
+    session.run(
+        "CREATE TABLE t(port text PRIMARY KEY);
+         CREATE FUNCTION c(text, text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('port') = current_setting('uw.port') THEN
+             INSERT INTO uw_event.t VALUES (current_setting('port')); END IF;
+           RETURN ''; END $$;
+         CREATE OPERATOR || (leftarg = text, rightarg = text, function = c);
+         SET search_path = uw_event, pg_catalog",
+    )?;
+    a.run(
+        1,
+        &format!(
+            "GRANT CREATE ON DATABASE {DATABASE} TO uw_event;
+             CREATE FUNCTION uw_tell() RETURNS event_trigger LANGUAGE plpgsql AS
+               $$ BEGIN RAISE DEBUG '%', tg_event || tg_tag; END $$;
+             CREATE EVENT TRIGGER uw_tell ON ddl_command_end WHEN TAG IN ('CREATE EXTENSION')
+               EXECUTE FUNCTION uw_tell()"
+        ),
+    )?;
+    let create = |port| format!("SET uw.port = '{port}'; CREATE EXTENSION tcn");
+    let tried = (|| {
+        for node in [1, 2] {
+            let refused = session.refused(&create(a.cluster.node(node)?.port))?;
+            ensure!(refused.state == "0A000", "on node {node}: {refused}");
+        }
+        session.run(&create(0))?;
+        a.expect("SELECT count(*) FROM uw_event.t", "0")
+    })();
+    a.run(
+        1,
+        &format!(
+            "DROP FUNCTION uw_tell CASCADE; DROP EXTENSION IF EXISTS tcn;
+             REVOKE CREATE ON DATABASE {DATABASE} FROM uw_event"
+        ),
+    )?;
+    tried
+}
+
+/// They travel as text.
+fn arguments_of_remote_functions(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    owner(a, "uw_remote")?.run(
+        "CREATE TABLE t(c text PRIMARY KEY, b varbit, f float8, at timestamptz);
+         CREATE FUNCTION \"Keep\"(char, bit, float8, timestamptz) RETURNS void LANGUAGE plpgsql AS
+           $$ BEGIN INSERT INTO uw_remote.t VALUES ($1, $2, $3, $4); END $$;
+         SELECT mtm.make_table_local('t')",
+    )?;
+    a.run(1, "ALTER ROLE uw_remote SET multimaster.remote_functions = '\"uw_remote\".\"Keep\"'")?;
+    session_of(a, 1, "uw_remote")?.run(
+        "SET extra_float_digits = -15; SET DateStyle = SQL; SET TimeZone = 'Asia/Kolkata';
+         SELECT \"Keep\"('abc', B'101', 1.2345, '2020-01-01 00:00+00')",
+    )?;
+    let kept = "SELECT c, b, f, at = '2020-01-01 00:00+00' FROM uw_remote.t";
+    a.expect(kept, "abc,101,1.2345,t")
+}

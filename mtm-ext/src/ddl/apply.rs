@@ -159,6 +159,8 @@ fn apply_statement(mut s: Statement) {
                 execute(&s);
                 large_objects::check_functions();
                 if whole {
+                    // On its origin, what an extension's triggers have left for later writes rows that travel.
+                    let _watched = (!is_call(&s)).then(|| Running::begin(false));
                     // SAFETY: the statement is over.
                     unsafe { impersonation::finish(&s) };
                 }
@@ -176,6 +178,13 @@ fn apply_statement(mut s: Statement) {
     super::identify_rows(&touched.all);
     sequences::adjust_touched(&touched, false);
     drop(running);
+}
+
+/// Whether what every node executes by itself is a call, and not about an extension.
+fn is_call(s: &Statement) -> bool {
+    let text = c_text(&s.text);
+    // SAFETY: the text outlives the tree.
+    unsafe { parse_one(&text).is_some_and(|raw| tag((*raw).stmt) == NodeTag::T_DoStmt) }
 }
 
 fn execute(s: &Statement) {

@@ -10,12 +10,13 @@ use std::cell::Cell;
 pub(super) struct Within {
     pub(super) everywhere: bool,
     pub(super) extension: bool,
+    pub(super) script_statement: bool,
     /// The number of the innermost one whose changes are compared.
     pub(super) compared: Option<usize>,
 }
 
 thread_local! {
-    static WITHIN: Cell<Within> = const { Cell::new(Within { everywhere: false, extension: false, compared: None }) };
+    static WITHIN: Cell<Within> = const { Cell::new(Within { everywhere: false, extension: false, script_statement: false, compared: None }) };
 }
 
 /// For [`super::statement_stack`], whenever a statement begins or ends.
@@ -31,6 +32,11 @@ pub(super) fn everywhere() -> bool {
 /// Whether an extension is being created or updated.
 pub(super) fn within_extension() -> bool {
     WITHIN.get().extension
+}
+
+/// Whether a statement of its script is being executed for which event triggers fire.
+pub(super) fn within_script_statement() -> bool {
+    WITHIN.get().script_statement
 }
 
 /// The number of the statement that is being executed, if its changes are compared.

@@ -6,6 +6,7 @@
 
 use super::captured::Captured;
 use super::effects::{Effect, Effects};
+use super::writes_in_rewrites::Rewrites;
 use super::{changed_objects, session, touched_relations};
 use pgrx::pg_sys::{self, panic::CaughtError};
 use std::cell::{Cell, RefCell};
@@ -37,10 +38,12 @@ pub(super) struct Running {
     pub(super) compared: Option<usize>,
     /// The number of the transaction's command with which it began.
     pub(super) command: pg_sys::CommandId,
-    /// What was written before it, if the rows that it rewrites are sent.
-    pub(super) writes_before: Option<super::writes_in_rewrites::Writes>,
+    /// The tables that it rewrites.
+    pub(super) rewrites: Rewrites,
     /// Whether it creates or updates an extension.
     pub(super) of_extension: bool,
+    /// Whether it is a statement of such a one's script for which event triggers fire.
+    pub(super) fires_in_script: bool,
     /// Every node executes it by itself: what it does here is not sent.
     pub(super) everywhere: bool,
     /// What the server refused while the capture looked at it. The server says so itself when it
@@ -67,6 +70,7 @@ fn change<R>(work: impl FnOnce(&mut Vec<Entry>) -> R) -> R {
         session::set_within(session::Within {
             everywhere: all.iter().any(|entry| entry.running.everywhere),
             extension: all.iter().any(|entry| entry.running.of_extension),
+            script_statement: all.iter().any(|entry| entry.running.fires_in_script),
             compared: all.iter().rev().find_map(|entry| entry.running.compared),
         });
         let is_captured =
@@ -106,17 +110,18 @@ pub(super) fn note(effect: Effect) -> Option<Captured> {
     })
 }
 
-/// Whether a statement is running whose rewritten rows are sent.
-pub(super) fn sends_rewritten_rows() -> bool {
-    RUNNING.with_borrow(|all| all.iter().any(|entry| entry.running.writes_before.is_some()))
+/// Runs `work` with the rewrites of the statements that the user has given, or his functions: the outermost first.
+pub(super) fn with_rewrites<R>(work: impl FnOnce(&mut [&mut Rewrites]) -> R) -> R {
+    RUNNING.with_borrow_mut(|all| {
+        let all = all.iter_mut().map(|entry| &mut entry.running);
+        let whole = all.filter(|running| running.is_of_origin && !running.is_part);
+        work(&mut whole.map(|running| &mut running.rewrites).collect::<Vec<_>>())
+    })
 }
 
-/// How often a table had been written to before the innermost of these.
-pub(super) fn writes_before(table: pg_sys::Oid) -> i64 {
-    RUNNING.with_borrow(|all| {
-        let writes = all.iter().rev().find_map(|entry| entry.running.writes_before.as_ref());
-        writes.map_or(0, |writes| writes.of(table))
-    })
+/// Whether a statement is running whose rewritten rows are sent.
+pub(super) fn sends_rewritten_rows() -> bool {
+    with_rewrites(|all| all.iter().any(|rewrites| rewrites.are_sent))
 }
 
 /// The statement has ended well; nothing if the transaction in which it began is over.

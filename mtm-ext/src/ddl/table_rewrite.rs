@@ -48,11 +48,12 @@ pub(crate) fn was_emptied(table: pg_sys::Oid) -> bool {
 /// The old rows are not looked at. They have the columns of before, while the catalog has those
 /// of after.
 pub(crate) fn created(relation: pg_sys::Oid) {
-    if !EMPTYING.get() && super::session::compared().is_none() {
+    if !EMPTYING.get() && super::session::compared().is_none() && !super::replicates() {
         return;
     }
     let Some(home) = home(relation) else { return };
     super::changed_objects::rewritten(home.of);
+    super::writes_in_rewrites::begins(relation, home.of);
     if !EMPTYING.get() || super::is_local(home.of) {
         return;
     }
@@ -71,11 +72,6 @@ pub(crate) fn created(relation: pg_sys::Oid) {
     if emptied {
         EMPTIED.with_borrow_mut(|emptied| emptied.push(home.of));
     }
-}
-
-/// The table whose new home a relation is.
-pub(super) fn rewritten_into(relation: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    home(relation).map(|home| home.of)
 }
 
 /// A table's new home.

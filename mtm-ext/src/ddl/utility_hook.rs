@@ -330,12 +330,13 @@ unsafe fn look(
         running.copied = sequences::identity_sources(stmt);
         running.known_value = enums::is_known(stmt);
         running.local = super::local_tables::at_stake(stmt);
-        if tag(stmt) == NodeTag::T_AlterTableStmt && matches!(running.captured, Some(Captured::End))
-        {
-            running.writes_before = Some(super::writes_in_rewrites::Writes::so_far());
-        }
         running.of_extension =
             matches!(tag(stmt), NodeTag::T_CreateExtensionStmt | NodeTag::T_AlterExtensionStmt);
+        running.fires_in_script = pg_sys::creating_extension
+            && pg_sys::command_tag_event_trigger_ok(pg_sys::CreateCommandTag(stmt));
+        if matches!(running.captured, Some(Captured::End)) && !running.of_extension {
+            running.rewrites = super::writes_in_rewrites::Rewrites::sent();
+        }
     }
     // SAFETY: the server's argument.
     running.compared =

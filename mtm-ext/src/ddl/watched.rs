@@ -1,7 +1,8 @@
 //! Whether a function that runs now is one that each node calls by itself: see [`super::side_effects`].
 
 use super::applying::{self, Execution};
-use crate::pg::{rights, sqlrun, xact};
+use super::session;
+use crate::pg::{sqlrun, xact};
 use crate::report;
 use crate::transaction::writes_past_cluster;
 use core::cell::Cell;
@@ -27,14 +28,13 @@ pub(super) fn refuses() -> bool {
     applying::execution() == Execution::Schema || is_trigger_of_extension() && !applying::replays()
 }
 
-/// Whether an event trigger runs before or after an extension's script, for a role that may not write on one node. Every
-/// node fires it by itself, with that role's path: it may find a function of his under any name.
+/// Whether what runs may be an event trigger, around an extension's script or a statement of it, for a role that may not
+/// write on one node. Every node fires it by itself, with a path of his: it may find a function of his under any name.
 fn is_trigger_of_extension() -> bool {
-    super::session::within_extension()
+    session::within_extension()
         // SAFETY: a variable of the session.
-        && !unsafe { pg_sys::creating_extension }
+        && (!unsafe { pg_sys::creating_extension } || session::within_script_statement())
         && !sqlrun::is_own()
-        && !rights::is_superuser(rights::User::current().role())
         && !writes_past_cluster::may_write()
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn check_setval() {
 
 /// The ERROR for a function that changes this.
 pub(crate) fn refuse(what: &str) -> ! {
-    let (caller, hint) = match applying::running() || super::session::within_extension() {
+    let (caller, hint) = match applying::running() || session::within_extension() {
         true => (
             "a schema change",
             "Do it in a statement of its own, before or after the schema change.",

@@ -1,41 +1,65 @@
 //! Rows that a function or an event trigger writes into a table while a statement rewrites it.
 //!
-//! The server copies such a row along, or loses it with the old file. Peers get every rewritten row and every written one,
-//! and would have it twice, or alone. So it is refused. A write is known by the lock that it takes, whatever makes it.
+//! The server copies such a row along, or loses it with the old file. Peers get it in any case, and would have it twice,
+//! or alone. So it is refused. A write is known by the lock that it takes, whatever makes it.
 
-use super::{statement_stack, table_rewrite};
+use super::statement_stack;
 use crate::pg::{sqlrun, xact};
 use crate::report;
 use crate::transaction::writes_past_cluster::has_replicated_rows;
 use pgrx::PgSqlErrorCode;
-use pgrx::pg_sys::Oid;
+use pgrx::pg_sys::{self, Oid};
 
-/// How often the transaction has opened each table to write.
-#[derive(Debug)]
-pub(super) struct Writes(Vec<(Oid, i64)>);
+/// What a statement knows of the tables that it rewrites.
+#[derive(Debug, Default)]
+pub(super) struct Rewrites {
+    /// Whether their rewritten rows are sent.
+    pub(super) are_sent: bool,
+    /// How often the transaction had opened each table to write: when the statement began if rows are sent, and else
+    /// when its first rewrite did.
+    writes_before: Option<Vec<(Oid, i64)>>,
+    /// New homes, each with its table.
+    homes: Vec<(Oid, Oid)>,
+    /// Tables that statements within it have rewritten. Peers execute those after it.
+    within: Vec<Oid>,
+}
 
-impl Writes {
-    /// Until now.
-    pub(super) fn so_far() -> Self {
-        let tables = xact::row_locked_relations().into_iter();
-        Self(tables.map(|table| (table, xact::times_row_locked(table))).collect())
+impl Rewrites {
+    /// Of a statement that is about to run, and whose rewritten rows are sent.
+    pub(super) fn sent() -> Self {
+        Self { are_sent: true, writes_before: Some(writes()), ..Self::default() }
     }
 
-    /// Of one table.
-    pub(super) fn of(&self, table: Oid) -> i64 {
-        self.0.iter().find(|(one, _)| *one == table).map_or(0, |(_, times)| *times)
+    /// The table of this new home, if something else has changed its rows meanwhile.
+    fn disturbed(&self, home: Oid) -> Option<Oid> {
+        let (_, table) = self.homes.iter().find(|(one, _)| *one == home)?;
+        let before = self.writes_before.iter().flatten().find(|(one, _)| one == table);
+        let is_written = xact::times_row_locked(*table) > before.map_or(0, |(_, times)| *times);
+        (is_written || self.within.contains(table)).then_some(*table)
     }
+}
+
+fn writes() -> Vec<(Oid, i64)> {
+    let tables = xact::row_locked_relations().into_iter();
+    tables.map(|table| (table, xact::times_row_locked(table))).collect()
+}
+
+/// A table gets a new home.
+pub(super) fn begins(home: Oid, table: Oid) {
+    if table.to_u32() < pg_sys::FirstNormalObjectId || !has_replicated_rows(table) {
+        return;
+    }
+    statement_stack::with_rewrites(|all| {
+        let Some((own, around)) = all.split_last_mut() else { return };
+        own.writes_before.get_or_insert_with(writes);
+        own.homes.push((home, table));
+        around.iter_mut().for_each(|outer| outer.within.push(table));
+    });
 }
 
 /// A relation is dropped. If it was the new home of a table, that one's rewrite is over.
 pub(super) fn check(dropped: Oid) {
-    if !statement_stack::sends_rewritten_rows() {
-        return;
-    }
-    let table = table_rewrite::rewritten_into(dropped).filter(|table| has_replicated_rows(*table));
-    if let Some(table) = table
-        && xact::times_row_locked(table) > statement_stack::writes_before(table)
-    {
+    if let Some(table) = statement_stack::with_rewrites(|all| all.last()?.disturbed(dropped)) {
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
             format!(

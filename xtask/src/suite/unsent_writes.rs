@@ -11,6 +11,7 @@ use anyhow::{Result, ensure};
 checks!("unsent_writes":
     before_an_error_in_a_partition_bound,
     into_a_table_that_is_rewritten,
+    into_a_table_that_each_node_rewrites,
     rewrites_within_a_rewrite,
     by_an_event_trigger_of_an_extension,
     arguments_of_remote_functions,
@@ -51,6 +52,8 @@ fn into_a_table_that_is_rewritten(a: &Arena) -> Result<()> {
         let refused = session.refused(&alter(write))?;
         ensure!(refused.state == "0A000", "{write}: {refused}");
     }
+    let twice = session.refused(&alter("ALTER TABLE child ADD r float8 DEFAULT random()"))?;
+    ensure!(twice.state == "0A000", "{twice}");
     // Other tables, and this one before and afterwards.
     let logs = alter("INSERT INTO log VALUES (1)");
     session.run(&format!("INSERT INTO t VALUES (3, 0); {logs}; INSERT INTO t VALUES (4, 0)"))?;
@@ -58,6 +61,30 @@ fn into_a_table_that_is_rewritten(a: &Arena) -> Result<()> {
         "SELECT sum(id), sum(c), (SELECT count(*) FROM uw_rewrite.log) FROM uw_rewrite.t",
         "8,4,1",
     )
+}
+
+/// Checks and indexes are computed while rows are copied.
+fn into_a_table_that_each_node_rewrites(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "uw_each")?;
+    let port = a.cluster.node(1)?.port;
+    session.run(&format!(
+        "CREATE TABLE t(id int PRIMARY KEY, c int); INSERT INTO t VALUES (1, 1), (2, 2), (3, 3);
+         CREATE FUNCTION writes() RETURNS void LANGUAGE sql AS 'INSERT INTO uw_each.t VALUES (99, 99)';
+         CREATE FUNCTION f(id bigint) RETURNS bigint IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('port') = '{port}' AND current_setting('uw.armed', true) = 'on' THEN
+             PERFORM set_config('uw.armed', 'off', false), uw_each.writes(); END IF;
+           RETURN id; END $$;
+         ALTER TABLE t ADD CHECK (f(c) > 0); CREATE INDEX by_f ON t(f(id)); SET enable_indexscan = off"
+    ))?;
+    for statement in ["ALTER TABLE t ALTER c TYPE bigint", "CLUSTER t USING by_f"] {
+        let refused = session.refused(&format!("SET uw.armed = on; {statement}"))?;
+        ensure!(refused.state == "0A000", "{statement}: {refused}");
+        session.run(statement)?;
+    }
+    a.expect("SELECT count(*) FROM uw_each.t", "3")
 }
 
 /// The rows of one would travel, and those of the other not.
@@ -75,7 +102,12 @@ fn rewrites_within_a_rewrite(a: &Arena) -> Result<()> {
         ))?;
         a.expect("SELECT count(*), (SELECT count(*) FROM uw_nested.u) FROM uw_nested.t", "3,2")?;
     }
-    Ok(())
+    session.run(
+        "CREATE MATERIALIZED VIEW v AS SELECT f(id, 'ALTER TABLE uw_nested.u ALTER n TYPE numeric')
+           FROM t WITH NO DATA;
+         REFRESH MATERIALIZED VIEW v",
+    )?;
+    a.expect("SELECT count(*), (SELECT count(*) FROM uw_nested.u) FROM uw_nested.v", "3,2")
 }
 
 /// A superuser's trigger that writes nothing itself finds an operator of the role.
@@ -86,9 +118,14 @@ fn by_an_event_trigger_of_an_extension(a: &Arena) -> Result<()> {
     let session = owner(a, "uw_event")?;
     session.run(
         "CREATE TABLE t(port text PRIMARY KEY);
+         CREATE TABLE own(id int); SELECT mtm.make_table_local('own');
+         CREATE FUNCTION later() RETURNS trigger LANGUAGE plpgsql AS
+           $$ BEGIN INSERT INTO uw_event.t VALUES ('later'); RETURN NULL; END $$;
+         CREATE CONSTRAINT TRIGGER later AFTER INSERT ON own INITIALLY DEFERRED
+           FOR EACH ROW EXECUTE FUNCTION later();
          CREATE FUNCTION c(text, text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN
            IF current_setting('port') = current_setting('uw.port') THEN
-             INSERT INTO uw_event.t VALUES (current_setting('port')); END IF;
+             EXECUTE current_setting('uw.does'); END IF;
            RETURN ''; END $$;
          CREATE OPERATOR || (leftarg = text, rightarg = text, function = c);
          SET search_path = uw_event, pg_catalog",
@@ -97,19 +134,24 @@ fn by_an_event_trigger_of_an_extension(a: &Arena) -> Result<()> {
         1,
         &format!(
             "GRANT CREATE ON DATABASE {DATABASE} TO uw_event;
+             CREATE FUNCTION uw_event.definer() RETURNS void SECURITY DEFINER LANGUAGE sql AS
+               $$ INSERT INTO uw_event.t VALUES ('definer') $$;
              CREATE FUNCTION uw_tell() RETURNS event_trigger LANGUAGE plpgsql AS
                $$ BEGIN RAISE DEBUG '%', tg_event || tg_tag; END $$;
              CREATE EVENT TRIGGER uw_tell ON ddl_command_end WHEN TAG IN ('CREATE EXTENSION')
                EXECUTE FUNCTION uw_tell()"
         ),
     )?;
-    let create = |port| format!("SET uw.port = '{port}'; CREATE EXTENSION tcn");
+    let create = |port, does| {
+        format!("SET uw.port = '{port}'; SET uw.does = '{does}'; CREATE EXTENSION tcn")
+    };
     let tried = (|| {
-        for node in [1, 2] {
-            let refused = session.refused(&create(a.cluster.node(node)?.port))?;
-            ensure!(refused.state == "0A000", "on node {node}: {refused}");
+        let (direct, deferred) = ("INSERT INTO t VALUES (1)", "INSERT INTO own VALUES (1)");
+        for (node, does) in [(1, direct), (2, direct), (1, "SELECT definer()"), (2, deferred)] {
+            let refused = session.refused(&create(a.cluster.node(node)?.port, does))?;
+            ensure!(refused.state == "0A000", "{does} on node {node}: {refused}");
         }
-        session.run(&create(0))?;
+        session.run(&create(0, ""))?;
         a.expect("SELECT count(*) FROM uw_event.t", "0")
     })();
     a.run(

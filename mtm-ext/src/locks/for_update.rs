@@ -75,7 +75,7 @@ unsafe extern "C-unwind" fn check_rights(plan: *const pg_sys::PlannedStmt) {
             let table = (*(*tables).elements.add(place)).ptr_value.cast::<pg_sys::RangeTblEntry>();
             // Only REFRESH writes to a view, as its owner, and for that the session's right was asked.
             (*table).relkind as u8 != pg_sys::RELKIND_MATVIEW
-                && writes_past_cluster::has_replicated_rows((*table).relid)
+                && writes_past_cluster::leads_to_replicated_rows((*table).relid)
         })
     };
     if writes {

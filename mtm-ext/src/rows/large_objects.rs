@@ -38,8 +38,6 @@ struct Noted {
     since: Option<Lsn>,
     /// The objects that it has made, each with the depth of the subtransaction to which it belongs.
     made: Vec<(u32, u32)>,
-    /// Those that it has dropped, perhaps in a part that was rolled back.
-    dropped: BTreeSet<u32>,
     /// From where on the log may have pages of a function that each node calls by itself.
     unseen: Option<Lsn>,
     /// Numbers that an ordinary role has chosen, perhaps in a part that was rolled back.
@@ -275,7 +273,6 @@ pub fn dropped(object: Oid) {
     if APPLIES.get() || !replicates && !writes_past_cluster::is_past() {
         return;
     }
-    noted(|noted| noted.dropped.insert(object.to_u32()));
     if stays_here(object) {
         return;
     }
@@ -323,7 +320,7 @@ pub fn announce() {
     if NOTED.with_borrow(|noted| noted.since.is_none()) {
         return;
     }
-    let Noted { since: Some(since), made, dropped, .. } = noted(core::mem::take) else { return };
+    let Noted { since: Some(since), made, .. } = noted(core::mem::take) else { return };
     let counts = ddl::replicates() || writes_past_cluster::is_past();
     if xact::full_xid().is_none() || !counts || !are_known() {
         return;
@@ -333,7 +330,7 @@ pub fn announce() {
     // own functions.
     unsafe {
         let table = pg_sys::table_open(PAGES, pg_sys::RowExclusiveLock as i32);
-        announce_pages(table, since, &made, &dropped);
+        announce_pages(table, since, &made);
         pg_sys::table_close(table, pg_sys::NoLock as i32);
     }
 }
@@ -347,16 +344,11 @@ struct Page {
     is: bool,
 }
 
-/// Says it, where the objects are on all nodes. This transaction has `made` and `dropped` some.
+/// Says it, where the objects are on all nodes. This transaction has `made` some.
 ///
 /// # Safety
 /// `table` is the open catalog of pages.
-unsafe fn announce_pages(
-    table: pg_sys::Relation,
-    since: Lsn,
-    made: &BTreeSet<u32>,
-    dropped: &BTreeSet<u32>,
-) {
+unsafe fn announce_pages(table: pg_sys::Relation, since: Lsn, made: &BTreeSet<u32>) {
     // SAFETY: the caller's promise.
     let blocks = blocks(since, unsafe { compat::file_of(table) });
     let mut pages: BTreeMap<(u32, i32), Page> = BTreeMap::new();
@@ -374,7 +366,10 @@ unsafe fn announce_pages(
         }
     }
     let objects: BTreeSet<u32> = pages.keys().map(|(object, _)| *object).collect();
-    let travelling = objects.into_iter().filter(|object| travels(*object, dropped));
+    let written: BTreeSet<u32> =
+        pages.iter().filter(|(_, page)| page.is).map(|((object, _), _)| *object).collect();
+    let travelling =
+        objects.into_iter().filter(|object| travels(*object, written.contains(object)));
     let travelling = travelling.collect::<BTreeSet<_>>();
     pages.retain(|(object, _), page| {
         // Elsewhere an object that was made anew has lost its pages already.
@@ -455,14 +450,14 @@ fn blocks(since: Lsn, file: compat::File) -> BTreeSet<u32> {
 }
 
 /// Whether all nodes are to get pages of this object. If another transaction drops it, one of the two waits.
-fn travels(object: u32, dropped: &BTreeSet<u32>) -> bool {
+fn travels(object: u32, has_new_pages: bool) -> bool {
     let oid = Oid::from_u32(object);
     // SAFETY: inside a transaction, to the end of which the lock stays.
     unsafe { pg_sys::LockDatabaseObject(PAGES, oid, 0, pg_sys::AccessShareLock as i32) };
     if exists(oid) {
         return !ddl::is_object_here(PAGES, oid);
     }
-    if !dropped.contains(&object) {
+    if has_new_pages {
         // On one server its new pages would stay for ever.
         report::error(
             PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,

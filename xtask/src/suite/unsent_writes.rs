@@ -15,6 +15,8 @@ checks!("unsent_writes":
     rewrites_within_a_rewrite,
     by_an_event_trigger_of_an_extension,
     arguments_of_remote_functions,
+    into_a_large_object_that_is_gone,
+    through_an_unlogged_parent,
 );
 
 /// The bound is read twice, and fails only the first time.
@@ -182,4 +184,42 @@ fn arguments_of_remote_functions(a: &Arena) -> Result<()> {
     )?;
     let kept = "SELECT c, b, f, at = '2020-01-01 00:00+00' FROM uw_remote.t";
     a.expect(kept, "abc,101,1.2345,t")
+}
+
+/// Its pages would be found by the next object with that number, on one node.
+fn into_a_large_object_that_is_gone(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (writer, other) = (a.on(1)?, a.on(1)?);
+    let object = writer.one("SELECT lo_create(0)")?;
+    let unlink = format!("SELECT lo_unlink({object})");
+    writer.run(&format!("BEGIN; SAVEPOINT s; {unlink}; ROLLBACK TO s"))?;
+    let descriptor = writer.one(&format!("SELECT lo_open({object}, 131072)"))?;
+    other.run(&unlink)?;
+    let refused = writer.refused(&format!("SELECT lowrite({descriptor}, 'x'); COMMIT"))?;
+    ensure!(refused.state == "40001", "{refused}");
+    a.expect(&format!("SELECT count(*) FROM pg_largeobject WHERE loid = {object}"), "0")
+}
+
+/// An administrator's ANALYZE calls the function, as the table's owner.
+fn through_an_unlogged_parent(a: &Arena) -> Result<()> {
+    let has_none = a.ask(1, "SELECT current_setting('server_version_num')::int >= 180000")? == "t";
+    if a.cluster.kind != Kind::Multimaster || has_none {
+        return Ok(());
+    }
+    let session = owner(a, "uw_parent")?;
+    session.run(
+        "CREATE UNLOGGED TABLE p(i int) PARTITION BY LIST (i); CREATE TABLE c PARTITION OF p DEFAULT;
+         CREATE FUNCTION writes() RETURNS void LANGUAGE sql AS 'INSERT INTO uw_parent.p VALUES (1)';
+         CREATE FUNCTION f(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('application_name') = 'mtm_admin' THEN PERFORM uw_parent.writes(); END IF;
+           RETURN id; END $$;
+         CREATE TABLE t(id int PRIMARY KEY); CREATE INDEX ON t(f(id)); INSERT INTO t VALUES (1)",
+    )?;
+    let admin = a.cluster.node(1)?.connect_as(DATABASE, "mtm_admin")?;
+    let refused = admin.refused("ANALYZE uw_parent.t")?;
+    ensure!(refused.state == "42501", "{refused}");
+    a.expect("SELECT count(*) FROM uw_parent.c", "0")?;
+    Ok(session.run("DROP TABLE t, p").map(drop)?)
 }

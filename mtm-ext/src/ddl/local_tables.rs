@@ -131,13 +131,47 @@ unsafe extern "C-unwind" fn relabel(object: *const pg_sys::ObjectAddress, label:
     RELABELED.set(AtStake::of(family));
 }
 
-/// The table and its partitions.
+/// The table and its partitions, also those that are being detached: the server's own function leaves them out.
 pub(crate) fn family(relation: pg_sys::Oid) -> Vec<pg_sys::Oid> {
     let lock = pg_sys::AccessShareLock as i32;
     // SAFETY: inside a transaction; the result is a list of OIDs.
-    let list = unsafe { sys::find_all_inheritors(relation, lock, core::ptr::null_mut()) };
-    // SAFETY: as above.
-    unsafe { oids(list) }
+    let mut all = unsafe { oids(sys::find_all_inheritors(relation, lock, core::ptr::null_mut())) };
+    let leaving: Vec<_> = all.iter().copied().filter_map(leaving_partition).collect();
+    for partition in leaving {
+        if !all.contains(&partition) {
+            all.extend(family(partition));
+        }
+    }
+    all
+}
+
+/// `pg_inherits`.
+const PARENTS: u32 = 2611;
+
+/// The partition of a table that is being detached; there is at most one.
+fn leaving_partition(table: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    const BY_PARENT: u32 = 2187;
+    /// A row of that catalog.
+    #[repr(C)]
+    struct Row {
+        child: pg_sys::Oid,
+        _parent: pg_sys::Oid,
+        _number: i32,
+        is_leaving: bool,
+    }
+    let mut found = None;
+    // SAFETY: look-ups inside a transaction, in a catalog with such rows.
+    unsafe {
+        if pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_PARTITIONED_TABLE {
+            let (key, none) = ([(2, table)], core::ptr::null_mut());
+            catalog::scan(PARENTS.into(), Some(BY_PARENT.into()), key, none, |row| {
+                let row = pg_sys::GETSTRUCT(row).cast::<Row>();
+                found = (*row).is_leaving.then_some((*row).child);
+                found.is_some()
+            });
+        }
+    }
+    found
 }
 
 /// Whether rows of this table stay on this node. Inside a transaction, or while decoding one.
@@ -146,9 +180,7 @@ pub(crate) fn is_local(relation: pg_sys::Oid) -> bool {
     let key = relation.to_u32();
     let known = KNOWN.with_borrow(|known| known.get(&key).copied());
     let labelled = known.unwrap_or_else(|| {
-        let found = has_label(relation)
-            || ancestors(relation).into_iter().any(has_label)
-            || is_bookkeeping(relation);
+        let found = is_under_label(relation) || is_bookkeeping(relation);
         KNOWN.with_borrow_mut(|known| known.insert(key, found));
         found
     });
@@ -167,8 +199,6 @@ fn is_bookkeeping(relation: pg_sys::Oid) -> bool {
 
 /// Also of a partition that is being detached, for which the server's own function finds none.
 fn ancestors(mut relation: pg_sys::Oid) -> Vec<pg_sys::Oid> {
-    /// `pg_inherits`, and its index by child.
-    const PARENTS: u32 = 2611;
     const BY_CHILD: u32 = 2680;
     let mut all = Vec::new();
     // SAFETY: look-ups inside a transaction; false when there is no such relation. A row of that catalog begins with
@@ -187,6 +217,10 @@ fn ancestors(mut relation: pg_sys::Oid) -> Vec<pg_sys::Oid> {
         }
     }
     all
+}
+
+fn is_under_label(relation: pg_sys::Oid) -> bool {
+    has_label(relation) || ancestors(relation).into_iter().any(has_label)
 }
 
 fn has_label(relation: pg_sys::Oid) -> bool {
@@ -256,6 +290,8 @@ pub(crate) fn keep_object_here(class: pg_sys::Oid, object: pg_sys::Oid) {
 pub(super) struct AtStake {
     table: pg_sys::Oid,
     is_partition: bool,
+    /// If it is not known yet whether it is local: the table whose label decides that in the end.
+    leaves: Option<pg_sys::Oid>,
 }
 
 impl AtStake {
@@ -267,6 +303,7 @@ impl AtStake {
                 table,
                 // SAFETY: a cache look-up.
                 is_partition: unsafe { pg_sys::get_rel_relispartition(table) },
+                leaves: None,
             })
             .collect()
     }
@@ -304,7 +341,12 @@ pub(super) unsafe fn at_stake(stmt: *const pg_sys::Node) -> Vec<AtStake> {
             return Vec::new();
         }
         let detached = &*(*command).def.cast::<pg_sys::PartitionCmd>();
-        if kind == Kind::AT_DetachPartition && !detached.concurrent {
+        if detached.concurrent {
+            // It commits on its way, and the table may get the label or lose it meanwhile.
+            let partition = parse::look_up(detached.name);
+            return vec![AtStake { table: partition, is_partition: true, leaves: Some(table) }];
+        }
+        if kind == Kind::AT_DetachPartition {
             // The server's own lock, a moment earlier: until then the table may get the label.
             let lock = pg_sys::AccessExclusiveLock as i32;
             table = permission_checks::locked(alter.relation, lock, Right::Alter);
@@ -313,7 +355,7 @@ pub(super) unsafe fn at_stake(stmt: *const pg_sys::Node) -> Vec<AtStake> {
             return Vec::new();
         }
         let none = core::ptr::null_mut();
-        // One that is about to be detached is left out of the family.
+        // One that is about to be detached is left out of these.
         let mut parts = vec![parse::look_up(detached.name)];
         parts.extend(oids(sys::find_all_inheritors(table, pg_sys::NoLock as i32, none)));
         AtStake::of(parts)
@@ -367,9 +409,9 @@ pub(super) unsafe fn settle(mut before: Vec<AtStake>) {
     // SAFETY: inside a transaction; catalog look-ups of tables that exist.
     unsafe {
         pg_sys::CommandCounterIncrement();
-        for AtStake { table, is_partition } in &before {
+        for AtStake { table, is_partition, leaves } in &before {
             let kind = pg_sys::get_rel_relkind(*table) as u8;
-            if kind == 0 || is_local(*table) {
+            if kind == 0 || is_local(*table) || leaves.is_some_and(|it| !is_under_label(it)) {
             } else if *is_partition && !pg_sys::get_rel_relispartition(*table) {
                 set_label(*table);
             } else {

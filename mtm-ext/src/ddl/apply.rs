@@ -163,6 +163,7 @@ fn apply_statement(mut s: Statement) {
                     let _watched = (!is_call(&s)).then(|| Running::begin(false));
                     // SAFETY: the statement is over.
                     unsafe { impersonation::finish(&s) };
+                    large_objects::check_functions();
                 }
             });
             if !whole {

@@ -53,7 +53,10 @@ pub(crate) fn created(relation: pg_sys::Oid) {
     }
     let Some(home) = home(relation) else { return };
     super::changed_objects::rewritten(home.of);
-    super::writes_in_rewrites::begins(relation, home.of);
+    // REFRESH CONCURRENTLY fills a temporary one, and then writes to the view.
+    if home.permanent {
+        super::writes_in_rewrites::begins(relation, home.of);
+    }
     if !EMPTYING.get() || super::is_local(home.of) {
         return;
     }

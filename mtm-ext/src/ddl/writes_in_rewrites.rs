@@ -6,6 +6,7 @@
 use super::statement_stack;
 use crate::pg::{sqlrun, xact};
 use crate::report;
+use crate::transaction::write_locks;
 use crate::transaction::writes_past_cluster::has_replicated_rows;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
@@ -20,7 +21,7 @@ pub(super) struct Rewrites {
     writes_before: Option<Vec<(Oid, i64)>>,
     /// New homes, each with its table.
     homes: Vec<(Oid, Oid)>,
-    /// Tables that statements within it have rewritten. Peers execute those after it.
+    /// Tables that statements within it have rewritten, which peers execute after it, or are known to have written to.
     within: Vec<Oid>,
 }
 
@@ -33,13 +34,32 @@ impl Rewrites {
     /// The table of this new home, if something else has changed its rows meanwhile.
     fn disturbed(&self, home: Oid) -> Option<Oid> {
         let (_, table) = self.homes.iter().find(|(one, _)| *one == home)?;
-        let before = self.writes_before.iter().flatten().find(|(one, _)| one == table);
-        let is_written = xact::times_row_locked(*table) > before.map_or(0, |(_, times)| *times);
-        (is_written || self.within.contains(table)).then_some(*table)
+        (self.is_written(*table) || self.within.contains(table)).then_some(*table)
+    }
+
+    fn is_written(&self, table: Oid) -> bool {
+        self.writes_before.as_ref().is_some_and(|all| {
+            let before = all.iter().find(|(one, _)| *one == table);
+            xact::times_row_locked(table) > before.map_or(0, |(_, times)| *times)
+        })
     }
 }
 
+/// Before a cursor's locks may be lost: notes what they say.
+pub(crate) fn note_writes_in_rewrites() {
+    statement_stack::with_rewrites(|all| {
+        for rewrites in all.iter_mut().filter(|rewrites| rewrites.writes_before.is_some()) {
+            for table in xact::row_locked_relations() {
+                if !rewrites.within.contains(&table) && rewrites.is_written(table) {
+                    rewrites.within.push(table);
+                }
+            }
+        }
+    });
+}
+
 fn writes() -> Vec<(Oid, i64)> {
+    write_locks::keep();
     let tables = xact::row_locked_relations().into_iter();
     tables.map(|table| (table, xact::times_row_locked(table))).collect()
 }

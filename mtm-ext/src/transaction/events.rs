@@ -4,7 +4,7 @@ use super::commit_record::unmark_commit_record;
 use crate::pg::callbacks::callbacks;
 use crate::pg::xact::{do_what_can_fail, unmark_replicable};
 use crate::rows::{custom_settings, large_objects};
-use crate::transaction::{foreign_data, notify, prepare_reservation, statement_retry};
+use crate::transaction::{foreign_data, notify, prepare_reservation, statement_retry, write_locks};
 use crate::{ddl, sequences};
 use core::ffi::c_void;
 use mtm_core::LocalXid;
@@ -103,17 +103,22 @@ extern "C-unwind" fn subxact_event(
     _arg: *mut c_void,
 ) {
     match event {
-        pg_sys::SubXactEvent::SUBXACT_EVENT_START_SUB => (callbacks().part_begins)(),
+        pg_sys::SubXactEvent::SUBXACT_EVENT_START_SUB => {
+            write_locks::part_begins();
+            (callbacks().part_begins)();
+        }
         pg_sys::SubXactEvent::SUBXACT_EVENT_COMMIT_SUB => {
             ddl::subtransaction_ended(true);
             notify::part_ended(false);
             large_objects::part_ended(false);
+            write_locks::part_ended(false);
             (callbacks().part_ended)(false);
         }
         pg_sys::SubXactEvent::SUBXACT_EVENT_ABORT_SUB => {
             ddl::subtransaction_ended(false);
             notify::part_ended(true);
             large_objects::part_ended(true);
+            write_locks::part_ended(true);
             custom_settings::part_rolled_back();
             ddl::lock_holders::part_rolled_back(mine);
             (callbacks().part_ended)(true);
@@ -134,6 +139,7 @@ extern "C-unwind" fn resources_released(
         if is_commit {
             (callbacks().locks_released)();
         }
+        write_locks::transaction_ended();
         ddl::lock_holders::locks_released();
         (callbacks().advisory_released)();
     }

@@ -19,4 +19,5 @@ pub mod snapshot;
 pub mod statement_hooks;
 pub mod statement_retry;
 pub mod wal_records;
+pub mod write_locks;
 pub mod writes_past_cluster;

@@ -6,7 +6,9 @@ use super::no_more_rights::session_of;
 use super::on_the_side::owner;
 use crate::cluster::Kind;
 use crate::server::DATABASE;
+use crate::wait::until;
 use anyhow::{Result, ensure};
+use std::time::Duration;
 
 checks!("unsent_writes":
     before_an_error_in_a_partition_bound,
@@ -17,6 +19,8 @@ checks!("unsent_writes":
     arguments_of_remote_functions,
     into_a_large_object_that_is_gone,
     through_an_unlogged_parent,
+    by_a_cursor_that_fails_later,
+    into_a_partition_that_is_being_detached,
 );
 
 /// The bound is read twice, and fails only the first time.
@@ -222,4 +226,67 @@ fn through_an_unlogged_parent(a: &Arena) -> Result<()> {
     ensure!(refused.state == "42501", "{refused}");
     a.expect("SELECT count(*) FROM uw_parent.c", "0")?;
     Ok(session.run("DROP TABLE t, p").map(drop)?)
+}
+
+/// The server releases its locks, and its rows stay.
+fn by_a_cursor_that_fails_later(a: &Arena) -> Result<()> {
+    let session = owner(a, "uw_cursor")?;
+    session.run(
+        "CREATE TABLE t(id int PRIMARY KEY, c int);
+         CREATE FUNCTION f(id int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+           IF id = 0 THEN RAISE 'no'; END IF; INSERT INTO t VALUES (id); RETURN id; END $$;
+         CREATE FUNCTION hidden(id int) RETURNS int LANGUAGE plpgsql AS $$
+           DECLARE c refcursor; r record; BEGIN
+             OPEN c FOR SELECT f(i) FROM unnest(ARRAY[id, 0]) AS i; FETCH c INTO r;
+             BEGIN FETCH c INTO r; EXCEPTION WHEN raise_exception THEN NULL; END;
+             RETURN id; END $$",
+    )?;
+    session.run("SELECT hidden(1)")?;
+    // What has taken the lock over is rolled back once.
+    session.run("BEGIN; SAVEPOINT a; SELECT hidden(2); ROLLBACK TO a; SELECT hidden(3); COMMIT")?;
+    a.expect("SELECT sum(id) FROM uw_cursor.t", "4")?;
+    if a.cluster.kind == Kind::Multimaster {
+        let rewrite =
+            "ALTER TABLE t ALTER c TYPE int USING CASE id WHEN 1 THEN hidden(7) ELSE id END";
+        let refused = session.refused(&format!("INSERT INTO t VALUES (5); {rewrite}"))?;
+        ensure!(refused.state == "0A000", "{refused}");
+    }
+    Ok(())
+}
+
+/// The server does not count it among the table's partitions, but it is local as long as the table is.
+fn into_a_partition_that_is_being_detached(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (session, reader) = (owner(a, "uw_leaving")?, session_of(a, 1, "uw_leaving")?);
+    session.run(
+        "CREATE TABLE p(id int PRIMARY KEY) PARTITION BY RANGE (id);
+         CREATE TABLE c PARTITION OF p FOR VALUES FROM (0) TO (100)",
+    )?;
+    reader.run("BEGIN; SELECT FROM p")?;
+    std::thread::scope(|scope| -> Result<()> {
+        let detach = scope.spawn(|| session.run("ALTER TABLE p DETACH PARTITION c CONCURRENTLY"));
+        let meanwhile = || -> Result<()> {
+            let leaves = "SELECT inhdetachpending FROM pg_inherits WHERE inhrelid = 'uw_leaving.c'::regclass";
+            until("the partition is left out", Duration::from_secs(30), || {
+                Ok((a.ask(1, leaves)? == "t").then_some(()))
+            })?;
+            let other = session_of(a, 1, "uw_leaving")?;
+            other.run("SELECT mtm.make_table_local('p')")?;
+            other.run("INSERT INTO c VALUES (1)")?;
+            let refused = other.refused("SECURITY LABEL FOR multimaster ON TABLE p IS NULL")?;
+            ensure!(
+                refused.message.contains("\"c\"") || refused.message.contains(".c\""),
+                "{refused}"
+            );
+            Ok(())
+        };
+        let found = meanwhile();
+        reader.run("COMMIT")?;
+        detach.join().expect("no panic")?;
+        found
+    })?;
+    a.expect("SELECT label FROM pg_seclabel WHERE objoid = 'uw_leaving.c'::regclass", "local")?;
+    Ok(session.run("DROP TABLE p, c").map(drop)?)
 }

@@ -16,7 +16,7 @@ pub fn holds_advisory_locks() -> bool {
 }
 
 /// User relations of this database on which the transaction holds the lock that INSERT, UPDATE,
-/// DELETE, MERGE and COPY FROM take and keep to the end, whoever issued them.
+/// DELETE, MERGE and COPY FROM take, whoever issued them. `write_locks` sees that it stays.
 pub fn row_locked_relations() -> Vec<pg_sys::Oid> {
     let mut relations = with_row_locks();
     relations.retain(|relation| relation.to_u32() >= pg_sys::FirstNormalObjectId);
@@ -32,20 +32,34 @@ pub fn has_row_lock(relation: pg_sys::Oid) -> bool {
 
 /// How often it has taken that lock on a relation, on which it holds this lock or a stronger one.
 pub fn times_row_locked(relation: pg_sys::Oid) -> i64 {
-    let tag = pg_sys::LOCKTAG {
-        locktag_field1: my_database(),
-        locktag_field2: relation.to_u32(),
-        locktag_type: pg_sys::LockTagType::LOCKTAG_RELATION as u8,
-        locktag_lockmethodid: pg_sys::DEFAULT_LOCKMETHOD as u8,
-        ..Default::default()
-    };
-    let mode = pg_sys::RowExclusiveLock.cast_signed();
+    let (tag, mode) = (tag_of(relation), pg_sys::RowExclusiveLock.cast_signed());
     // SAFETY: inside a transaction. The server shows its count only to who takes the lock once more; the entry is there
     // until that is released.
     unsafe {
         let times = (*compat::acquire_lock(&tag, mode)).nLocks - 1;
         pg_sys::LockRelease(&raw const tag, mode, false);
         times
+    }
+}
+
+/// Takes that lock, which it holds, once more: for the resource owner of one of its running (sub)transactions.
+pub fn lock_rows_again(relation: pg_sys::Oid, owner: pg_sys::ResourceOwner) {
+    // SAFETY: inside a transaction; after an error its abort sets the owner anew.
+    unsafe {
+        let before = pg_sys::CurrentResourceOwner;
+        pg_sys::CurrentResourceOwner = owner;
+        compat::acquire_lock(&tag_of(relation), pg_sys::RowExclusiveLock.cast_signed());
+        pg_sys::CurrentResourceOwner = before;
+    }
+}
+
+fn tag_of(relation: pg_sys::Oid) -> pg_sys::LOCKTAG {
+    pg_sys::LOCKTAG {
+        locktag_field1: my_database(),
+        locktag_field2: relation.to_u32(),
+        locktag_type: pg_sys::LockTagType::LOCKTAG_RELATION as u8,
+        locktag_lockmethodid: pg_sys::DEFAULT_LOCKMETHOD as u8,
+        ..Default::default()
     }
 }
 

@@ -11,8 +11,8 @@ pub use checks::{
     do_what_can_fail, drop_notifications_if_full, fire_deferred, lock_queue, queue_takes,
 };
 pub use locks::{
-    exclusively_locked_relations, has_row_lock, holds_advisory_locks, rewrites_catalogs,
-    row_locked_relations, tables_locked_by, times_row_locked,
+    exclusively_locked_relations, has_row_lock, holds_advisory_locks, lock_rows_again,
+    rewrites_catalogs, row_locked_relations, tables_locked_by, times_row_locked,
 };
 pub use process::{
     application_name, is_application, is_applying, is_autovacuum, is_ordinary_process, my_database,

@@ -1,0 +1,63 @@
+//! Keeping the locks by which a commit knows what its transaction has written.
+//!
+//! What a cursor's functions lock belongs to the cursor. If that fails later, in a subtransaction, the server releases its
+//! locks, and the rows that were written before stay. So a transaction takes them over before a subtransaction begins.
+
+use crate::pg::xact;
+use core::cell::RefCell;
+use pgrx::pg_sys;
+use std::collections::BTreeMap;
+
+thread_local! {
+    /// For each relation, the nest level that has taken its lock over.
+    static KEPT: RefCell<BTreeMap<u32, i32>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+fn level() -> i32 {
+    // SAFETY: reads the state of this process' transaction.
+    unsafe { pg_sys::GetCurrentTransactionNestLevel() }
+}
+
+/// A subtransaction has begun.
+pub(super) fn part_begins() {
+    // SAFETY: looks at this process' own portals.
+    if xact::full_xid().is_none() || unsafe { pg_sys::ThereAreNoReadyPortals() } {
+        return;
+    }
+    crate::ddl::note_writes_in_rewrites();
+    // SAFETY: a subtransaction's resource owner has that of its parent above it.
+    keep_for(level() - 1, unsafe {
+        pg_sys::ResourceOwnerGetParent(pg_sys::CurTransactionResourceOwner)
+    });
+}
+
+/// Takes them over now, for who counts how often they are taken from here on.
+pub fn keep() {
+    // SAFETY: a variable of the transaction.
+    keep_for(level(), unsafe { pg_sys::CurTransactionResourceOwner });
+}
+
+fn keep_for(level: i32, owner: pg_sys::ResourceOwner) {
+    KEPT.with_borrow_mut(|kept| {
+        for relation in xact::row_locked_relations() {
+            kept.entry(relation.to_u32()).or_insert_with(|| {
+                xact::lock_rows_again(relation, owner);
+                level
+            });
+        }
+    });
+}
+
+/// A subtransaction ends.
+pub(super) fn part_ended(rolled_back: bool) {
+    let level = level();
+    KEPT.with_borrow_mut(|kept| {
+        kept.retain(|_, by| !rolled_back || *by < level);
+        kept.values_mut().for_each(|by| *by = (level - 1).min(*by));
+    });
+}
+
+/// The transaction has ended.
+pub(super) fn transaction_ended() {
+    KEPT.with_borrow_mut(BTreeMap::clear);
+}

@@ -343,8 +343,14 @@ pub(super) unsafe fn at_stake(stmt: *const pg_sys::Node) -> Vec<AtStake> {
         let detached = &*(*command).def.cast::<pg_sys::PartitionCmd>();
         if detached.concurrent {
             // It commits on its way, and the table may get the label or lose it meanwhile.
-            let partition = parse::look_up(detached.name);
-            return vec![AtStake { table: partition, is_partition: true, leaves: Some(table) }];
+            let mut parts = vec![parse::look_up(detached.name)];
+            if is_local(table) {
+                // The name may be another partition's when the server has its lock.
+                let none = core::ptr::null_mut();
+                parts.extend(oids(sys::find_all_inheritors(table, pg_sys::NoLock as i32, none)));
+            }
+            let leaving = |part| AtStake { table: part, is_partition: true, leaves: Some(table) };
+            return parts.into_iter().map(leaving).collect();
         }
         if kind == Kind::AT_DetachPartition {
             // The server's own lock, a moment earlier: until then the table may get the label.

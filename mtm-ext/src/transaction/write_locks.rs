@@ -20,8 +20,9 @@ fn level() -> i32 {
 
 /// A subtransaction has begun.
 pub(super) fn part_begins() {
+    // Also if nothing is written yet: a function in SQL runs its plan again without locking.
     // SAFETY: looks at this process' own portals.
-    if xact::full_xid().is_none() || unsafe { pg_sys::ThereAreNoReadyPortals() } {
+    if unsafe { pg_sys::ThereAreNoReadyPortals() } {
         return;
     }
     crate::ddl::note_writes_in_rewrites();

@@ -20,6 +20,7 @@ checks!("unsent_writes":
     into_a_large_object_that_is_gone,
     through_an_unlogged_parent,
     by_a_cursor_that_fails_later,
+    by_a_plan_whose_lock_a_cursor_has_lost,
     into_a_partition_that_is_being_detached,
 );
 
@@ -289,4 +290,22 @@ fn into_a_partition_that_is_being_detached(a: &Arena) -> Result<()> {
     })?;
     a.expect("SELECT label FROM pg_seclabel WHERE objoid = 'uw_leaving.c'::regclass", "local")?;
     Ok(session.run("DROP TABLE p, c").map(drop)?)
+}
+
+/// Before PostgreSQL 18 a function in SQL locks its tables once in a transaction.
+fn by_a_plan_whose_lock_a_cursor_has_lost(a: &Arena) -> Result<()> {
+    let session = owner(a, "uw_plan")?;
+    session.run(
+        "CREATE TABLE t(id int PRIMARY KEY);
+         CREATE FUNCTION s(int) RETURNS int LANGUAGE sql AS 'INSERT INTO t SELECT $1 WHERE $1 > 0 RETURNING id';
+         CREATE FUNCTION w(i int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN s(i); END'",
+    )?;
+    session.run(
+        "BEGIN; DECLARE k CURSOR FOR
+           SELECT CASE i WHEN 1 THEN w(0) ELSE 1 / (i - 2) END FROM generate_series(1, 2) AS i;
+         FETCH k; SAVEPOINT a",
+    )?;
+    session.refused("FETCH k")?;
+    session.run("ROLLBACK TO a; SELECT w(7); COMMIT")?;
+    a.expect("SELECT id FROM uw_plan.t", "7")
 }

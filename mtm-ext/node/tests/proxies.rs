@@ -27,6 +27,8 @@ struct World {
     nodes: Vec<(Box<Shared>, Vec<Place>, Vec<Lock>)>,
     /// For each transaction, its node, and how it waits.
     all: Vec<(usize, Option<Wait>)>,
+    /// Those that are waited for only by way of somebody who stands in line behind them.
+    lines: BTreeSet<usize>,
     messages: Vec<(usize, LockMessage)>,
     gave_way: BTreeSet<usize>,
     went_first: BTreeSet<usize>,
@@ -40,9 +42,9 @@ impl World {
     fn new() -> Self {
         let locks = || vec![Lock::FREE; 2 * MOST * MOST_ROWS];
         let node = |_| (Box::new(Shared::EMPTY), vec![Place::FREE; 2 * MOST], locks());
-        let (gave_way, went_first) = Default::default();
+        let (lines, gave_way, went_first) = Default::default();
         let nodes = (0..NODES).map(node).collect();
-        Self { nodes, all: vec![], messages: vec![], gave_way, went_first }
+        Self { nodes, all: vec![], lines, messages: vec![], gave_way, went_first }
     }
 
     fn manager(&mut self, node: usize) -> LockManager<'_> {
@@ -131,8 +133,15 @@ impl World {
         }
     }
 
-    fn reach(&mut self, t: usize, search: Search) {
+    fn reach(&mut self, t: usize, mut search: Search) {
         let ((node, wait), proxy) = (self.all[t], MOST + self.next(t));
+        if self.lines.contains(&t) {
+            let Some(next) = self.manager(node).found_in_line(2 * MOST + t, search) else {
+                self.went_first.insert(t);
+                return;
+            };
+            search = next;
+        }
         match self.manager(node).found(t, search) {
             Found::Deadlock => _ = self.gave_way.insert(t),
             Found::Wait(nodes, message) => self.send((nodes, message)),
@@ -161,6 +170,19 @@ fn one_gives_way_in_a_circle_and_none_if_somebody_can_go_first() {
             world.went_first.iter().all(|t| world.all[*t].1 == Some(Wait::Tentative)),
             "{said}"
         );
+    }
+}
+
+#[test]
+fn who_only_stands_in_line_goes_first_in_a_circle_and_only_there() {
+    for seed in 0..1_000 {
+        let (rng, is_circle) = (&mut Rng::new(seed), seed % 3 != 0);
+        let mut world = World::random(rng, is_circle);
+        world.lines = (0..2).map(|_| rng.below(world.all.len() as u64) as usize).collect();
+        world.search(rng);
+        let said = format!("seed {seed}: {:?}, {:?}", world.all, world.lines);
+        assert!(world.gave_way.is_empty(), "{said}");
+        assert_eq!(world.went_first.is_empty(), !is_circle, "{said}");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::dmq;
 use crate::locks::proxies::{self, Seen};
+use crate::pg::lockwait::Obstacle;
 use crate::pg::proc::{self, ProcNo};
 use crate::pg::{lock_queue, lockwait, shmem};
 use mtm_core::{Gid, NodeSet};
@@ -59,16 +60,52 @@ pub(super) fn follow(search: Search, mut reached: Vec<usize>) {
     let all = proxies::all();
     let mut next = 0;
     while let Some(&at) = reached.get(next) {
-        next += 1;
         follow_elsewhere(search, at);
-        for blocker in lockwait::next_to(at as ProcNo) {
-            match all.iter().find(|one| one.at == blocker) {
-                Some(proxy) => meet(search, at as ProcNo, &reached[..next - 1], proxy, &all),
-                None if reached.contains(&(blocker as usize)) => {}
-                None => reached.push(blocker as usize),
-            }
+        reach(search, at as ProcNo, awaited_by(search, at, &all), &mut reached, next, &all);
+        next += 1;
+    }
+}
+
+/// Adds the blockers of a waiter to those that are `reached`, of which so many came `earlier` than he.
+fn reach(
+    search: Search,
+    waiter: ProcNo,
+    blockers: Vec<ProcNo>,
+    reached: &mut Vec<usize>,
+    earlier: usize,
+    all: &[Seen],
+) {
+    for blocker in blockers {
+        match all.iter().find(|one| one.at == blocker) {
+            Some(proxy) => meet(search, waiter, &reached[..earlier], proxy, all),
+            None if reached.contains(&(blocker as usize)) => {}
+            None => reached.push(blocker as usize),
         }
     }
+}
+
+/// Where this search goes on behind a process. A line can be put in another order, so it counts only for who has nothing
+/// else to wait for.
+fn awaited_by(search: Search, at: usize, all: &[Seen]) -> Vec<ProcNo> {
+    let waiter = at as ProcNo;
+    let passed = proxies::passed_by(waiter, all);
+    let (table, before) = match lockwait::obstacle(waiter, &passed) {
+        Obstacle::Processes(blockers) => return blockers,
+        Obstacle::Line(table, before) => (table, before),
+    };
+    match shmem::row_locks(|locks| locks.found_in_line(at, search)) {
+        Some(next) if next == search => return before,
+        Some(own) => {
+            let mut reached = Vec::new();
+            reach(own, waiter, before, &mut reached, 0, all);
+            follow(own, reached);
+        }
+        None => {
+            let overtaken: Vec<i32> = before.into_iter().map(proc::pid_of).collect();
+            lock_queue::pass(waiter, table, &passed, &overtaken);
+        }
+    }
+    Vec::new()
 }
 
 /// The search has come to somebody who waits for a proxy, by way of those `before`.

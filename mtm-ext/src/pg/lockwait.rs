@@ -210,6 +210,27 @@ pub fn next_to(procno: ProcNo) -> Vec<ProcNo> {
     pids.into_iter().filter_map(slot_of).collect()
 }
 
+/// What keeps a process from its lock.
+#[derive(Debug)]
+pub enum Obstacle {
+    /// Those who have it; unless it is of a table of this database, also those who wait for it already.
+    Processes(Vec<ProcNo>),
+    /// Nobody who has this table, only these who wait for it already.
+    Line(u32, Vec<ProcNo>),
+}
+
+/// That of the process in this slot, if it need not wait for the processes with these pids.
+pub fn obstacle(procno: ProcNo, passed: &[i32]) -> Obstacle {
+    let mut all = if is_waiting(procno) { in_the_way_of(proc::pid_of(procno)) } else { Vec::new() };
+    all.retain(|one| !passed.contains(&one.pid));
+    let slots = |all: Vec<Blocker>| all.into_iter().filter_map(|one| slot_of(one.pid)).collect();
+    let (line, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.awaits.is_some());
+    match line.first().and_then(|one| one.awaits) {
+        Some(table) if others.is_empty() => Obstacle::Line(table, slots(line)),
+        _ => Obstacle::Processes(slots(others)),
+    }
+}
+
 /// As [`blockers`], and who of them waits for prepared transactions.
 pub fn chain(procno: ProcNo) -> Chain {
     chain_without(procno, [])
@@ -248,9 +269,20 @@ pub fn slot_of(pid: i32) -> Option<ProcNo> {
 /// Pids that hold, or are queued before it for, the lock that `pid` waits for; 0 stands for
 /// prepared transactions.
 fn direct_blockers(pid: i32) -> Vec<i32> {
-    let mut pids = Vec::new();
+    in_the_way_of(pid).into_iter().map(|one| one.pid).collect()
+}
+
+/// One of these.
+struct Blocker {
+    pid: i32,
+    /// The table of this database, if it is in the way only by waiting for one.
+    awaits: Option<u32>,
+}
+
+fn in_the_way_of(pid: i32) -> Vec<Blocker> {
+    let mut blockers = Vec::new();
     if pid <= 0 {
-        return pids;
+        return blockers;
     }
     // SAFETY: GetBlockerStatusData returns palloc'd arrays whose lengths it states; they are
     // freed here. `lockMethodTable` conflicts are those of the default method.
@@ -267,6 +299,9 @@ fn direct_blockers(pid: i32) -> Vec<i32> {
             );
             let Some(mine) = locks.iter().find(|lock| lock.pid == blocked.pid) else { continue };
             let wanted = conflicts_of(mine.waitLockMode);
+            let tag = mine.locktag;
+            let is_table = u32::from(tag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION
+                && Oid::from(tag.locktag_field1) == pg_sys::MyDatabaseId;
             // Members of one group of parallel workers never wait for each other.
             let others = |lock: &&pg_sys::LockInstanceData| {
                 lock.pid != blocked.pid && (lock.pid == 0 || lock.leaderPid != mine.leaderPid)
@@ -277,7 +312,8 @@ fn direct_blockers(pid: i32) -> Vec<i32> {
                     && lock.waitLockMode > 0
                     && wanted & (1 << lock.waitLockMode) != 0;
                 if holds || queued {
-                    pids.push(lock.pid);
+                    let awaits = (is_table && !holds).then_some(tag.locktag_field2);
+                    blockers.push(Blocker { pid: lock.pid, awaits });
                 }
             }
         }
@@ -286,7 +322,7 @@ fn direct_blockers(pid: i32) -> Vec<i32> {
         pg_sys::pfree((*data).waiter_pids.cast());
         pg_sys::pfree(data.cast());
     }
-    pids
+    blockers
 }
 
 /// PostgreSQL's table of conflicting lock modes, as a mask (`LockConflicts` in lock.c).

@@ -3,7 +3,9 @@
 
 use super::arena::{Arena, flat};
 use super::checks;
+use super::failing::admin;
 use super::row_waits::{table, while_waits};
+use crate::cluster::Kind;
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -20,6 +22,8 @@ checks!("table_locks":
     who_has_waited_finds_the_new_definition,
     who_is_waited_for_goes_first_in_a_circle,
     lockers_that_share_go_before_later_writers,
+    a_commit_waits_for_nobody_in_line,
+    who_only_stands_in_line_makes_no_deadlock,
     statements_wait_at_parents_and_views,
     a_view_is_locked_with_its_tables,
     partitions_lock_both_ends_of_foreign_keys,
@@ -383,7 +387,7 @@ fn nobody_waits_for_who_may_not_change(a: &Arena) -> Result<()> {
 }
 
 fn locks_end_with_their_node_or_proxy(a: &Arena) -> Result<()> {
-    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+    if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
     table(a, "tl_lost")?;
@@ -496,4 +500,43 @@ fn lockers_that_share_go_before_later_writers(a: &Arena) -> Result<()> {
         ensure!(counts.iter().any(|count| count == "10"), "the lockers saw {counts:?} rows");
         Ok(())
     })
+}
+
+/// The process that applies a change comes to the table after those who wait for that change. That is no circle.
+fn a_commit_waits_for_nobody_in_line(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    table(a, "tl_applied")?;
+    let (locker, writer, reader) = (a.on(1)?, a.on(2)?, admin(a, 2)?);
+    locker.run("BEGIN; ALTER TABLE tl_applied ADD w int")?;
+    // No proxy keeps this one out, and it makes that moment last for several searches.
+    reader.run("BEGIN; SELECT FROM tl_applied")?;
+    let update = "SET lock_timeout = '3s'; UPDATE tl_applied SET v = 1";
+    let (written, committed) = Arena::both(
+        || (writer.refused(update), commit(&reader)),
+        || somebody_waits(a, 2).and_then(|()| commit(&locker)),
+    );
+    let error = written.1.and(committed).and(written.0)?;
+    ensure!(error.state == "55P03", "{error}");
+    a.expect("SELECT count(w) FROM tl_applied", "0")
+}
+
+/// The locker waits for a reader, and that one behind somebody who waits for the locker: the reader goes first.
+fn who_only_stands_in_line_makes_no_deadlock(a: &Arena) -> Result<()> {
+    table(a, "tl_queue")?;
+    table(a, "tl_queue_rows")?;
+    let (locker, vacuum, reader) = (a.on(1)?, a.on(2)?, a.on(2)?);
+    let update = "UPDATE tl_queue_rows SET v = v + 1 WHERE id = 1";
+    reader.run(&format!("BEGIN; {update}"))?;
+    locker.run("BEGIN; LOCK tl_queue IN SHARE MODE")?;
+    while_waits(a, 2, &vacuum, "VACUUM FULL tl_queue", || {
+        let read = while_waits(a, 2, &reader, "SELECT FROM tl_queue; COMMIT", || {
+            let updated = locker.run(update);
+            commit(&locker)?;
+            Ok(updated.map(drop)?)
+        });
+        Ok(read?.map(drop)?)
+    })??;
+    a.expect("SELECT v FROM tl_queue_rows WHERE id = 1", "2")
 }

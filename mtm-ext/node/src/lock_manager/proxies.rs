@@ -6,13 +6,15 @@
 //!
 //! A lock is *tentative* while the statement that wants it still runs. On one server such a locker would stand in line,
 //! and a circle through it would be ended by letting somebody go first. So it is here: *soft* searches look for these
-//! circles, and others end at a tentative lock.
+//! circles, and others end at a tentative lock. Nor is a circle a deadlock in which somebody only stands in line.
 
-use super::{Found, LockManager, LockMessage, Passed, Search, Searches, Ticket};
+use super::{Found, LockManager, LockMessage, MOST_HOPS, Passed, Search, Searches, Ticket};
 use mtm_core::{Gid, NodeSet};
 
 /// The clock of soft searches: nobody's ticket is later, so nobody ends them.
 const SOFT: u64 = u64::MAX;
+/// That of searches for somebody who only stands in line.
+const IN_LINE: u64 = SOFT - 1;
 
 /// A locker, as its proxies know it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,6 +110,20 @@ impl Part {
 #[must_use]
 pub const fn table_bit(table: u32) -> u64 {
     1 << (table % u64::BITS)
+}
+
+/// On any node.
+impl LockManager<'_> {
+    /// A search has come to the process at `at`, which could have its table but for those who wait for it already.
+    /// Returns the search that goes on at these, for which nobody gives way; `None` if they wait for this very process,
+    /// which is to go first.
+    pub fn found_in_line(&self, at: usize, search: Search) -> Option<Search> {
+        let own = Ticket { clock: IN_LINE, node: self.me, place: at as u32 };
+        if search.victim.clock < IN_LINE {
+            return Some(Search { victim: own, hops: MOST_HOPS, ..search });
+        }
+        (search.victim != own).then_some(search)
+    }
 }
 
 /// On the locker's node.

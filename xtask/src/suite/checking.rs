@@ -437,6 +437,7 @@ fn other_definitions_are_named(a: &Arena) -> Result<()> {
         "public.chk_defined,~,2,index public.chk_by_v is on node 1 and not on node 2: CREATE INDEX",
         "public.chk_defined,~,3,default of column public.chk_defined.v is defined differently on node 1 and node 3: \
          1 on node 1, 3 on node 3",
+        "public.chk_defined,~,3,grant to chk_reader on table public.chk_defined is on node 1 and not on node 3",
         "function public.chk_one(),~,3,function public.chk_one() is defined differently",
     ] {
         ensure!(problems.contains(problem), "no word of {problem:?} in {problems}");

@@ -4,7 +4,9 @@
 use super::arena::{Arena, is_retryable};
 use super::checks;
 use super::concurrently::{comes_true, during, indexes, partitioned, partitions, writer};
+use crate::session::Session;
 use anyhow::{Context, Result, ensure};
+use std::time::Duration;
 
 checks!("concurrently_races":
     an_open_change_is_waited_for,
@@ -14,6 +16,7 @@ checks!("concurrently_races":
     a_detach_goes_before_who_waits_for_it,
     a_circle_through_an_advisory_lock,
     at_the_same_moment,
+    one_shortly_after_the_other,
 );
 
 /// Somebody waits for a lock of this kind.
@@ -146,14 +149,51 @@ fn at_the_same_moment(a: &Arena) -> Result<()> {
         one.run("CREATE TABLE cr_both(id int PRIMARY KEY, v int); INSERT INTO cr_both VALUES (1, 7), (2, 7)")?;
         one.refused("CREATE UNIQUE INDEX CONCURRENTLY cr_both_v ON cr_both(v)")?;
         one.run("DELETE FROM cr_both WHERE id = 2")?;
-        let ended = Arena::both(|| one.run(first), || two.run(second));
-        for error in [ended.0, ended.1].into_iter().filter_map(Result::err) {
-            let is_gone = ["42704", "42P01"].contains(&error.state.as_str());
-            ensure!(is_retryable(&error) || is_gone, "{first} beside {second}: {error}");
-        }
-        a.same(&indexes("cr_both")).with_context(|| format!("{first} beside {second}"))?;
+        race(a, "cr_both", (&one, first), (&two, second), Duration::ZERO)?;
         a.same("SET enable_seqscan = off; SELECT id FROM cr_both WHERE v = 7")?;
         one.run("DROP TABLE cr_both")?;
     }
     Ok(())
+}
+
+/// The second one comes at different steps of the first.
+fn one_shortly_after_the_other(a: &Arena) -> Result<()> {
+    let create = "CREATE INDEX CONCURRENTLY cr_soon_1 ON cr_soon(v)";
+    let remove = "DROP INDEX CONCURRENTLY cr_soon_v";
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    for (first, second) in [
+        (remove, remove),
+        (remove, "ALTER INDEX cr_soon_v RENAME TO cr_soon_w"),
+        (create, "CREATE INDEX CONCURRENTLY cr_soon_2 ON cr_soon(v)"),
+        (create, "ALTER TABLE cr_soon ADD c int"),
+        (create, "ALTER TABLE cr_soon ADD UNIQUE (v)"),
+    ] {
+        for ms in [0, 20, 60] {
+            one.run("CREATE TABLE cr_soon(v int); CREATE INDEX cr_soon_v ON cr_soon(v)")?;
+            race(a, "cr_soon", (&one, first), (&two, second), Duration::from_millis(ms))?;
+            one.run("DROP TABLE cr_soon")?;
+        }
+    }
+    Ok(())
+}
+
+/// Both statements end, and leave the table with the same indexes everywhere.
+fn race(
+    a: &Arena,
+    table: &str,
+    (one, first): (&Session, &str),
+    (two, second): (&Session, &str),
+    delay: Duration,
+) -> Result<()> {
+    let later = || {
+        std::thread::sleep(delay);
+        two.run(second)
+    };
+    let ended = Arena::both(|| one.run(first), later);
+    let said = format!("{first}, {delay:?} before {second}");
+    for error in [ended.0, ended.1].into_iter().filter_map(Result::err) {
+        let is_gone = ["42704", "42P01"].contains(&error.state.as_str());
+        ensure!(is_retryable(&error) || is_gone, "{said}: {error}");
+    }
+    a.same(&indexes(table)).context(said).map(drop)
 }

@@ -375,6 +375,7 @@ fn names_that_were_exchanged(a: &Arena) -> Result<()> {
                 types,
             ),
             race("CREATE TABLE t (a int)", "GRANT SELECT ON t TO sr_one", roles),
+            race("CREATE TABLE t (a int)", "ALTER TABLE t OWNER TO sr_one", roles),
             race(
                 "CREATE SCHEMA sr_other; CREATE TABLE sr_other.t (a int)",
                 "CREATE VIEW v AS SELECT * FROM sr_other.t",

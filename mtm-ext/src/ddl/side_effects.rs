@@ -9,7 +9,7 @@
 
 use super::watched::{self, are_watched, refuse};
 use super::{capture, classify};
-use crate::pg::parse::{elements, tag};
+use crate::pg::parse::{elements, tag, written_relations};
 use crate::pg::sqlrun;
 use crate::transaction::writes_past_cluster;
 use pgrx::pg_sys::{self, NodeTag};
@@ -32,7 +32,7 @@ pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> 
 
 /// A table whose rows a query changes and must not: above all one that all nodes have.
 unsafe fn written(desc: *const pg_sys::QueryDesc) -> Option<pg_sys::Oid> {
-    // SAFETY: the caller's promise: its plan names its tables by their places among the plan's relations.
+    // SAFETY: the caller's promise.
     unsafe {
         let plan = (*desc).plannedstmt;
         let written = (*plan).resultRelations;
@@ -40,11 +40,7 @@ unsafe fn written(desc: *const pg_sys::QueryDesc) -> Option<pg_sys::Oid> {
             return None;
         }
         let relations = elements::<pg_sys::RangeTblEntry>((*plan).rtable);
-        let places = 0..pg_sys::list_length(written) as usize;
-        let mut tables = places.map(|i| {
-            let place = (*(*written).elements.add(i)).int_value as usize;
-            (*relations[place - 1]).relid
-        });
+        let mut tables = written_relations(plan);
         if let Some(repair) = watched::repair() {
             // What a rule adds has the same text.
             let is_own = (*desc).sourceText == repair.text && (*plan).canSetTag;

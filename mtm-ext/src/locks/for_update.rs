@@ -66,16 +66,12 @@ unsafe extern "C-unwind" fn check_rights(plan: *const pg_sys::PlannedStmt) {
     if !writes_past_cluster::is_past() {
         return;
     }
-    // SAFETY: a plan that is about to run: its result relations are places in its range table,
-    // counted from 1.
+    // SAFETY: a plan that is about to run; cache look-ups of its relations.
     let writes = unsafe {
-        let (places, tables) = ((*plan).resultRelations, (*plan).rtable);
-        (0..(*places).length as usize).any(|i| {
-            let place = (*(*places).elements.add(i)).int_value as usize - 1;
-            let table = (*(*tables).elements.add(place)).ptr_value.cast::<pg_sys::RangeTblEntry>();
+        crate::pg::parse::written_relations(plan).any(|table| {
             // Only REFRESH writes to a view, as its owner, and for that the session's right was asked.
-            (*table).relkind as u8 != pg_sys::RELKIND_MATVIEW
-                && writes_past_cluster::leads_to_replicated_rows((*table).relid)
+            pg_sys::get_rel_relkind(table) as u8 != pg_sys::RELKIND_MATVIEW
+                && writes_past_cluster::leads_to_replicated_rows(table)
         })
     };
     if writes {

@@ -117,6 +117,23 @@ pub(crate) unsafe fn oids(list: *const pg_sys::List) -> Vec<pg_sys::Oid> {
     }
 }
 
+/// The relations whose rows a plan changes.
+///
+/// # Safety
+/// The plan lives as long as the result is used.
+pub(crate) unsafe fn written_relations(
+    plan: *const pg_sys::PlannedStmt,
+) -> impl Iterator<Item = pg_sys::Oid> {
+    // SAFETY: a plan names them by their places in its range table, counted from 1.
+    unsafe {
+        let (places, all) = ((*plan).resultRelations, (*plan).rtable);
+        (0..pg_sys::list_length(places) as usize).map(move |i| {
+            let place = (*(*places).elements.add(i)).int_value as usize - 1;
+            (*(*(*all).elements.add(place)).ptr_value.cast::<pg_sys::RangeTblEntry>()).relid
+        })
+    }
+}
+
 /// The tag of a node.
 ///
 /// # Safety

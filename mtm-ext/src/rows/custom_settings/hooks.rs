@@ -4,7 +4,7 @@
 
 use super::{said, tables};
 use crate::pg::next_hook;
-use crate::pg::parse::{elements, look_up, tag};
+use crate::pg::parse::{look_up, tag, written_relations};
 use core::cell::Cell;
 use core::ffi::c_int;
 use pgrx::pg_sys::{self, CmdType, NodeTag};
@@ -93,18 +93,14 @@ unsafe extern "C-unwind" fn query_begins(desc: *const pg_sys::QueryDesc) {
 /// # Safety
 /// Its tables are locked.
 unsafe fn writes(plan: *const pg_sys::PlannedStmt) -> bool {
-    // SAFETY: the caller's promise: a plan names what it writes by places among its relations.
+    // SAFETY: the caller's promise.
     unsafe {
         let written = (*plan).resultRelations;
         let only_deletes = (*plan).commandType == CmdType::CMD_DELETE && !(*plan).hasModifyingCTE;
         if written.is_null() || only_deletes || !said::may_be_needed() {
             return false;
         }
-        let relations = elements::<pg_sys::RangeTblEntry>((*plan).rtable);
-        (0..pg_sys::list_length(written) as usize).any(|i| {
-            let place = (*(*written).elements.add(i)).int_value as usize;
-            tables::include((*relations[place - 1]).relid)
-        })
+        written_relations(plan).any(tables::include)
     }
 }
 

@@ -407,7 +407,7 @@ unsafe fn without_key(
 ///
 /// # Safety
 /// Inside the statement's transaction.
-pub(super) unsafe fn settle(mut before: Vec<AtStake>) {
+pub(super) unsafe fn settle(mut before: Vec<AtStake>, check_common: fn(pg_sys::Oid)) {
     before.extend(RELABELED.take());
     if before.is_empty() {
         return;
@@ -421,6 +421,7 @@ pub(super) unsafe fn settle(mut before: Vec<AtStake>) {
             } else if *is_partition && !pg_sys::get_rel_relispartition(*table) {
                 set_label(*table);
             } else {
+                check_common(*table);
                 refuse_unequal(*table, kind);
             }
         }

@@ -119,7 +119,7 @@ pub(crate) use table_rewrite::{forget_emptied, was_emptied};
 pub(crate) use temporary_dependencies::is_temporary;
 pub(crate) use touched_relations::{Touched, unnoted};
 pub(crate) use utility_hook::init;
-pub(crate) use writes_in_rewrites::note_writes_in_rewrites;
+pub(crate) use writes_in_rewrites::{note_query_in_rewrites, note_writes_in_rewrites};
 
 /// As [`identify_rows`] for all tables of the database. Returns the names of those that needed it.
 pub(crate) fn identify_all_rows() -> Vec<String> {

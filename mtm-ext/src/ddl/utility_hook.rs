@@ -450,7 +450,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     unsafe {
         enums::number(stmt, running.known_value, &running.effects);
         touched_relations::altered(stmt);
-        super::local_tables::settle(running.local);
+        super::local_tables::settle(running.local, super::writes_in_rewrites::check_common);
         if !running.copied.is_empty()
             && let Some(table) = running.effects.new_table()
         {

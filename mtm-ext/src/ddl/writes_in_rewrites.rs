@@ -1,15 +1,16 @@
 //! Rows that a function or an event trigger writes into a table while a statement rewrites it.
 //!
 //! The server copies such a row along, or loses it with the old file. Peers get it in any case, and would have it twice,
-//! or alone. So it is refused. A write is known by the lock that it takes, whatever makes it.
+//! or alone. So it is refused. A write is known by the lock that it takes, whatever makes it, or else by its plan.
 
 use super::statement_stack;
-use crate::pg::{sqlrun, xact};
+use crate::pg::{parse, sqlrun, xact};
 use crate::report;
 use crate::transaction::write_locks;
 use crate::transaction::writes_past_cluster::has_replicated_rows;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
+use std::collections::HashSet;
 
 /// What a statement knows of the tables that it rewrites.
 #[derive(Debug, Default)]
@@ -21,8 +22,10 @@ pub(super) struct Rewrites {
     writes_before: Option<Vec<(Oid, i64)>>,
     /// New homes, each with its table.
     homes: Vec<(Oid, Oid)>,
+    /// Those tables that need no such entry, since their rows stay here.
+    local: Vec<Oid>,
     /// Tables that statements within it have rewritten, which peers execute after it, or are known to have written to.
-    within: Vec<Oid>,
+    within: HashSet<Oid>,
 }
 
 impl Rewrites {
@@ -31,10 +34,11 @@ impl Rewrites {
         Self { are_sent: true, writes_before: Some(writes()), ..Self::default() }
     }
 
-    /// The table of this new home, if something else has changed its rows meanwhile.
+    /// The table of this new home, if something else has changed rows of either meanwhile.
     fn disturbed(&self, home: Oid) -> Option<Oid> {
         let (_, table) = self.homes.iter().find(|(one, _)| *one == home)?;
-        (self.is_written(*table) || self.within.contains(table)).then_some(*table)
+        let is_changed = |one: &Oid| self.is_written(*one) || self.within.contains(one);
+        [*table, home].iter().any(is_changed).then_some(*table)
     }
 
     fn is_written(&self, table: Oid) -> bool {
@@ -50,10 +54,24 @@ pub(crate) fn note_writes_in_rewrites() {
     statement_stack::with_rewrites(|all| {
         for rewrites in all.iter_mut().filter(|rewrites| rewrites.writes_before.is_some()) {
             for table in xact::row_locked_relations() {
-                if !rewrites.within.contains(&table) && rewrites.is_written(table) {
-                    rewrites.within.push(table);
+                if rewrites.is_written(table) {
+                    rewrites.within.insert(table);
                 }
             }
+        }
+    });
+}
+
+/// Before a query that writes. A function may have kept its plan, and takes no lock then.
+///
+/// # Safety
+/// A plan that is about to run.
+#[pgrx::pg_guard]
+pub(crate) unsafe extern "C-unwind" fn note_query_in_rewrites(plan: *const pg_sys::PlannedStmt) {
+    statement_stack::with_rewrites(|all| {
+        for rewrites in all.iter_mut().filter(|rewrites| rewrites.writes_before.is_some()) {
+            // SAFETY: the caller's promise. Partitions to which rows are routed are locked each time.
+            rewrites.within.extend(unsafe { parse::written_relations(plan) });
         }
     });
 }
@@ -66,28 +84,43 @@ fn writes() -> Vec<(Oid, i64)> {
 
 /// A table gets a new home.
 pub(super) fn begins(home: Oid, table: Oid) {
-    if table.to_u32() < pg_sys::FirstNormalObjectId || !has_replicated_rows(table) {
+    if table.to_u32() < pg_sys::FirstNormalObjectId {
         return;
     }
+    let is_common = has_replicated_rows(table);
     statement_stack::with_rewrites(|all| {
         let Some((own, around)) = all.split_last_mut() else { return };
+        if !is_common {
+            return own.local.push(table);
+        }
         own.writes_before.get_or_insert_with(writes);
         own.homes.push((home, table));
-        around.iter_mut().for_each(|outer| outer.within.push(table));
+        around.iter_mut().for_each(|outer| _ = outer.within.insert(table));
     });
 }
 
 /// A relation is dropped. If it was the new home of a table, that one's rewrite is over.
 pub(super) fn check(dropped: Oid) {
     if let Some(table) = statement_stack::with_rewrites(|all| all.last()?.disturbed(dropped)) {
-        report::error(
-            PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
-            format!(
-                "cannot change rows of table \"{}\" while it is rewritten",
-                sqlrun::relation_name(table)
-            ),
-            "A function or an event trigger of this statement writes to it.",
-            "Do it in a statement of its own, before or after the schema change.",
-        );
+        refuse("rows", table);
     }
+}
+
+/// A table is about to become common to all nodes, because it has no rows. Its new home may have some.
+pub(super) fn check_common(table: Oid) {
+    if statement_stack::with_rewrites(|all| all.iter().any(|one| one.local.contains(&table))) {
+        refuse("the label", table);
+    }
+}
+
+fn refuse(what: &str, table: Oid) -> ! {
+    report::error(
+        PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+        format!(
+            "cannot change {what} of table \"{}\" while it is rewritten",
+            sqlrun::relation_name(table)
+        ),
+        "A function or an event trigger of this statement does that.",
+        "Do it in a statement of its own, before or after the schema change.",
+    )
 }

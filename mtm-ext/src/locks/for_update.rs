@@ -52,6 +52,7 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
         }
         if !(*(*desc).plannedstmt).resultRelations.is_null() && !only_explains {
             check_rights((*desc).plannedstmt);
+            crate::ddl::note_query_in_rewrites((*desc).plannedstmt);
             group_record::note_query((*desc).plannedstmt);
         }
         if !only_explains {

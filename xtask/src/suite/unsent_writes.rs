@@ -6,6 +6,7 @@ use super::no_more_rights::session_of;
 use super::on_the_side::owner;
 use crate::cluster::Kind;
 use crate::server::DATABASE;
+use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
@@ -22,6 +23,9 @@ checks!("unsent_writes":
     by_a_cursor_that_fails_later,
     by_a_plan_whose_lock_a_cursor_has_lost,
     into_a_partition_that_is_being_detached,
+    by_a_kept_plan_in_a_rewrite,
+    into_the_copy_of_a_table,
+    into_a_table_that_loses_its_label_in_a_rewrite,
 );
 
 /// The bound is read twice, and fails only the first time.
@@ -75,20 +79,9 @@ fn into_a_table_that_each_node_rewrites(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    let session = owner(a, "uw_each")?;
-    let port = a.cluster.node(1)?.port;
-    session.run(&format!(
-        "CREATE TABLE t(id int PRIMARY KEY, c int); INSERT INTO t VALUES (1, 1), (2, 2), (3, 3);
-         CREATE FUNCTION writes() RETURNS void LANGUAGE sql AS 'INSERT INTO uw_each.t VALUES (99, 99)';
-         CREATE FUNCTION f(id bigint) RETURNS bigint IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
-           IF current_setting('port') = '{port}' AND current_setting('uw.armed', true) = 'on' THEN
-             PERFORM set_config('uw.armed', 'off', false), uw_each.writes(); END IF;
-           RETURN id; END $$;
-         ALTER TABLE t ADD CHECK (f(c) > 0); CREATE INDEX by_f ON t(f(id)); SET enable_indexscan = off"
-    ))?;
-    for statement in ["ALTER TABLE t ALTER c TYPE bigint", "CLUSTER t USING by_f"] {
-        let refused = session.refused(&format!("SET uw.armed = on; {statement}"))?;
-        ensure!(refused.state == "0A000", "{statement}: {refused}");
+    let session = owner_of_armed_table(a, "uw_each")?;
+    for statement in [WIDENS, "CLUSTER t USING by_f"] {
+        is_refused_in_rewrite(&session, "INSERT INTO uw_each.t VALUES (99, 99)", statement)?;
         session.run(statement)?;
     }
     a.expect("SELECT count(*) FROM uw_each.t", "3")
@@ -308,4 +301,66 @@ fn by_a_plan_whose_lock_a_cursor_has_lost(a: &Arena) -> Result<()> {
     session.refused("FETCH k")?;
     session.run("ROLLBACK TO a; SELECT w(7); COMMIT")?;
     a.expect("SELECT id FROM uw_plan.t", "7")
+}
+
+/// The owner of a table `t`, whose check and index execute what `uw.does` says, once, on node 1.
+fn owner_of_armed_table(a: &Arena, role: &str) -> Result<Session> {
+    let (session, port) = (owner(a, role)?, a.cluster.node(1)?.port);
+    session.run(&format!(
+        "CREATE TABLE t(id int PRIMARY KEY, c int); INSERT INTO t VALUES (1, 1), (2, 2), (3, 3);
+         CREATE FUNCTION does(statement text) RETURNS void LANGUAGE plpgsql AS
+           $$ BEGIN SET uw.does = ''; EXECUTE statement; END $$;
+         CREATE FUNCTION f(id bigint) RETURNS bigint IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('port') = '{port}' AND id = 3 AND current_setting('uw.does', true) <> '' THEN
+             PERFORM {role}.does(current_setting('uw.does')); END IF;
+           RETURN id; END $$;
+         ALTER TABLE t ADD CHECK (f(c) > 0); CREATE INDEX by_f ON t(f(id)); SET enable_indexscan = off"
+    ))?;
+    Ok(session)
+}
+
+fn is_refused_in_rewrite(session: &Session, does: &str, rewrite: &str) -> Result<()> {
+    let refused = session.refused(&format!("SET uw.does = '{does}'; {rewrite}"))?;
+    let says_why = refused.state == "0A000" && refused.message.contains("while it is rewritten");
+    ensure!(says_why, "{rewrite}: {refused}");
+    Ok(())
+}
+
+const WIDENS: &str = "ALTER TABLE t ALTER c TYPE bigint";
+
+/// It takes no lock the second time.
+fn by_a_kept_plan_in_a_rewrite(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner_of_armed_table(a, "uw_kept")?;
+    session.run(
+        "CREATE FUNCTION s(int) RETURNS int LANGUAGE sql AS 'INSERT INTO t SELECT $1 WHERE $1 > 0 RETURNING id';
+         CREATE FUNCTION w(i int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN s(i); END'",
+    )?;
+    let rewrite = "SELECT w(0); ALTER TABLE t ALTER c TYPE int USING c + 1";
+    is_refused_in_rewrite(&session, "SELECT w(7)", rewrite)
+}
+
+fn into_the_copy_of_a_table(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner_of_armed_table(a, "uw_copy")?;
+    let number = session.one("SELECT 't'::regclass::oid")?;
+    is_refused_in_rewrite(&session, &format!("INSERT INTO pg_temp_{number} VALUES (9, 9)"), WIDENS)
+}
+
+/// It seems to be empty, but its copy is not.
+fn into_a_table_that_loses_its_label_in_a_rewrite(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner_of_armed_table(a, "uw_label")?;
+    session.run("DELETE FROM t")?;
+    session.run("SELECT mtm.make_table_local('t')")?;
+    session.run("INSERT INTO t VALUES (1, 1), (3, 3)")?;
+    let does = "DELETE FROM t; SECURITY LABEL FOR multimaster ON TABLE t IS NULL";
+    is_refused_in_rewrite(&session, does, WIDENS)?;
+    Ok(session.run("DROP TABLE t").map(drop)?)
 }

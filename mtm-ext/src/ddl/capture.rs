@@ -65,7 +65,7 @@ pub(crate) unsafe fn before(
         }
         // SAFETY: as above.
         Scope::Everywhere => match unsafe { local_statements::reach(stmt) } {
-            Reach::Here => None,
+            Reach::Here => Some(Captured::Skipped),
             // SAFETY: as above.
             Reach::Part(text) => unsafe { announce(stmt, text) },
             Reach::Everywhere => {

@@ -35,7 +35,7 @@ pub(crate) enum Captured {
     /// The same where some node may be of the first release: the statement itself, which the others
     /// execute in one transaction. It commits in between, so only its last one takes it along.
     Whole(Box<Statement>),
-    /// It had nothing to do when it was looked at.
+    /// It had nothing to do with common objects when it was looked at.
     Skipped,
     /// Which of these invalid indexes a REINDEX has made valid.
     Repaired(Vec<Name>),

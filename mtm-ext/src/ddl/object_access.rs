@@ -80,7 +80,7 @@ extern "C-unwind" fn note(
     if changes.contains(&access) && !internal {
         let effect = Effect { access, class, object, column: sub };
         if let Some(captured) = statement_stack::note(effect) {
-            unannounced::before_drop(&captured, effect);
+            unannounced::notice(&captured, effect);
         }
         super::drop_owned::notice(effect);
     }

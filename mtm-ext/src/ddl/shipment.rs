@@ -261,19 +261,25 @@ unsafe fn drop_flags(stmt: *mut pg_sys::DropStmt) -> Flags {
 unsafe fn keep_here(stmt: *mut pg_sys::Node) -> Option<Captured> {
     // SAFETY: a utility statement.
     let (what, tag) = unsafe { (command_tag(stmt), tag(stmt)) };
-    refuse_lasting(tag, what);
+    if may_last(tag) {
+        super::unannounced::refuse_lasting(what);
+    }
     let text = format!("{what} acts on this node only, because it needs a temporary object");
     match tag {
         NodeTag::T_CreateFunctionStmt => pgrx::debug1!("{text}"),
         _ => report::notice(text),
     }
-    matches!(tag, NodeTag::T_CreateStmt | NodeTag::T_CreateTableAsStmt).then_some(Captured::Here)
+    match tag {
+        NodeTag::T_CreateStmt | NodeTag::T_CreateTableAsStmt => Some(Captured::Here),
+        _ if writes_past_cluster::may_write() => None,
+        // It may come out differently than in its trial.
+        _ => Some(Captured::Temporary(Vec::new())),
+    }
 }
 
-/// A relation or a type can lose what it needs, and stay. Then a name means something else here than on other nodes, also in
-/// what others have committed.
-fn refuse_lasting(tag: NodeTag, what: &str) {
-    let may_last = matches!(
+/// Whether a statement makes a relation or a type.
+const fn may_last(tag: NodeTag) -> bool {
+    matches!(
         tag,
         NodeTag::T_CreateStmt
             | NodeTag::T_CreateTableAsStmt
@@ -282,17 +288,7 @@ fn refuse_lasting(tag: NodeTag, what: &str) {
             | NodeTag::T_CompositeTypeStmt
             | NodeTag::T_CreateDomainStmt
             | NodeTag::T_CreateRangeStmt
-    );
-    if may_last && !writes_past_cluster::may_write() {
-        report::error(
-            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
-            format!(
-                "permission denied for {what} of something permanent that needs a temporary object"
-            ),
-            "It would be on this node only.",
-            "Make it temporary, too, or what it needs permanent.",
-        );
-    }
+    )
 }
 
 fn refuse_update() -> ! {

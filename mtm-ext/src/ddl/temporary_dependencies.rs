@@ -64,8 +64,19 @@ pub(crate) fn is_temporary(class: pg_sys::Oid, object: pg_sys::Oid) -> bool {
     is
 }
 
-/// Whether one of these does.
+/// Whether an object was there before the running command, and needed nothing temporary.
+pub(super) fn was_common(object: Object) -> bool {
+    let (before, mut was_there) = (core::ptr::null_mut(), false);
+    scan_as_of(before, Rows::Of(object), |_| was_there = true);
+    was_there && !leads_to_temporary_as_of(before, &[object])
+}
+
+/// Whether one of these is temporary or needs something that is.
 fn leads_to_temporary(objects: &[Object]) -> bool {
+    leads_to_temporary_as_of(&raw mut pg_sys::SnapshotSelfData, objects)
+}
+
+fn leads_to_temporary_as_of(snapshot: pg_sys::Snapshot, objects: &[Object]) -> bool {
     let key = |(class, object): Object| (class.to_u32(), object.to_u32());
     let mut seen: BTreeSet<_> = objects.iter().copied().map(key).collect();
     let mut open = objects.to_vec();
@@ -93,7 +104,7 @@ fn leads_to_temporary(objects: &[Object]) -> bool {
             // Defaults, constraints and a view's query need things by themselves. Triggers and
             // other rules may be on this node alone although their table is not. So may defaults of other
             // tables that use this sequence or type.
-            scan(Rows::Needing(one), |row| {
+            scan_as_of(snapshot, Rows::Needing(one), |row| {
                 let class = row.object.0.to_u32();
                 let is_part = matches!(class, DEFAULTS | CONSTRAINTS) && row.belongs;
                 if is_part || class == RULES && row.internal {
@@ -104,7 +115,7 @@ fn leads_to_temporary(objects: &[Object]) -> bool {
         // A foreign key refers to another table, which cannot be temporary. A trigger is no part of its table, also
         // if it is called a constraint.
         let is_constraint = one.0.to_u32() == CONSTRAINTS;
-        scan(Rows::Of(one), |row| {
+        scan_as_of(snapshot, Rows::Of(one), |row| {
             let others = [pg_sys::RelationRelationId, pg_sys::TriggerRelationId];
             if !is_constraint || !others.contains(&row.needs.0) {
                 note(row.needs);
@@ -220,9 +231,13 @@ pub(super) fn belongs(object: Object, to: Object) -> bool {
     found
 }
 
-fn scan(rows: Rows, mut each: impl FnMut(&Dependency)) {
+fn scan(rows: Rows, each: impl FnMut(&Dependency)) {
     // The self snapshot sees what this command wrote.
-    let (catalog, snapshot) = (DEPENDENCIES.into(), &raw mut pg_sys::SnapshotSelfData);
+    scan_as_of(&raw mut pg_sys::SnapshotSelfData, rows, each);
+}
+
+fn scan_as_of(snapshot: pg_sys::Snapshot, rows: Rows, mut each: impl FnMut(&Dependency)) {
+    let catalog = DEPENDENCIES.into();
     // SAFETY: pg_depend may be read in any transaction. A row of it begins with these numbers: class, OID and
     // column of what depends, the same of what it needs, and a letter.
     let look = |row: pg_sys::HeapTuple| unsafe {

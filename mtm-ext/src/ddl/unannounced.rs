@@ -11,13 +11,22 @@ use super::local_objects::is_here_only;
 use super::{describe, temporary_dependencies};
 use crate::pg::catalog::Object;
 use crate::report;
+use crate::transaction::writes_past_cluster;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, ObjectAccessType, Oid};
 
-/// When the server reports an effect: what is dropped cannot be looked at afterwards.
-pub(super) fn before_drop(captured: &Captured, effect: Effect) {
-    if effect.access == ObjectAccessType::OAT_DROP {
+/// When the server reports an effect: what is dropped or replaced cannot be looked at afterwards.
+pub(super) fn notice(captured: &Captured, effect: Effect) {
+    let Effect { access, class, object, .. } = effect;
+    if access == ObjectAccessType::OAT_DROP {
         check(captured, effect);
+    } else if access == ObjectAccessType::OAT_POST_CREATE
+        && is_comparable(class)
+        && temporary_dependencies::was_common((class, object))
+        && !local_objects(captured).is_some_and(|local| belongs_to((class, object), local))
+        && let Some(identity) = describe::identity(Object { class, oid: object, column: 0 })
+    {
+        refuse(&identity);
     }
 }
 
@@ -42,10 +51,14 @@ fn local_objects(captured: &Captured) -> Option<&[(Oid, Oid)]> {
     }
 }
 
-fn check(captured: &Captured, Effect { access, class, object, .. }: Effect) {
+fn check(captured: &Captured, Effect { access, class, object, column }: Effect) {
     let Some(local) = local_objects(captured) else { return };
     // The statement may take from them what has made them local.
-    if !is_comparable(class) || belongs_to((class, object), local) {
+    let is_local = || belongs_to((class, object), local);
+    let may_last = access == ObjectAccessType::OAT_POST_CREATE
+        && column == 0
+        && [pg_sys::RelationRelationId, pg_sys::TypeRelationId].contains(&class);
+    if !is_comparable(class) || !may_last && is_local() {
         return;
     }
     let identity = match access {
@@ -53,11 +66,42 @@ fn check(captured: &Captured, Effect { access, class, object, .. }: Effect) {
         _ => describe::identity(Object { class, oid: object, column: 0 }),
     };
     let Some(identity) = identity else { return };
-    if is_here_only(class, object) && matches!(captured, Captured::Temporary(_))
+    let stays_here = may_last && is_local()
+        || is_here_only(class, object) && matches!(captured, Captured::Temporary(_))
         || temporary_dependencies::is_temporary(class, object)
-    {
-        return;
+        || has_temporary_trigger(class, object);
+    if !stays_here {
+        refuse(&identity);
     }
+    if may_last {
+        refuse_lasting("CREATE");
+    }
+}
+
+/// Whether it is the constraint that stands for such a trigger.
+fn has_temporary_trigger(class: Oid, object: Oid) -> bool {
+    temporary_dependencies::needed(class, object).iter().any(|one| {
+        one.class == pg_sys::TriggerRelationId
+            && temporary_dependencies::is_temporary(one.class, one.oid)
+    })
+}
+
+/// A relation or a type can lose what it needs, and stay. Then a name means something else here than on other nodes, also in
+/// what others have committed.
+pub(super) fn refuse_lasting(what: &str) {
+    if !writes_past_cluster::may_write() {
+        report::error(
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            format!(
+                "permission denied for {what} of something permanent that needs a temporary object"
+            ),
+            "It would be on this node only.",
+            "Make it temporary, too, or what it needs permanent.",
+        );
+    }
+}
+
+fn refuse(identity: &describe::Identity) -> ! {
     let [kind, name] = [&identity.kind, &identity.name].map(|text| String::from_utf8_lossy(text));
     report::error(
         PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,

@@ -26,6 +26,8 @@ checks!("unsent_writes":
     by_a_kept_plan_in_a_rewrite,
     into_the_copy_of_a_table,
     into_a_table_that_loses_its_label_in_a_rewrite,
+    a_table_that_seemed_temporary,
+    a_function_that_differs_from_its_trial,
 );
 
 /// The bound is read twice, and fails only the first time.
@@ -363,4 +365,59 @@ fn into_a_table_that_loses_its_label_in_a_rewrite(a: &Arena) -> Result<()> {
     let does = "DELETE FROM t; SECURITY LABEL FOR multimaster ON TABLE t IS NULL";
     is_refused_in_rewrite(&session, does, WIDENS)?;
     Ok(session.run("DROP TABLE t").map(drop)?)
+}
+
+/// The planner calls a function that changes the path.
+fn a_table_that_seemed_temporary(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "uw_seems")?;
+    session.run(
+        "CREATE FUNCTION turns() RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN PERFORM set_config('search_path', 'uw_seems', false); RETURN 1; END $$;
+         CREATE TYPE pg_temp.e AS ENUM ('x'); SET search_path = pg_temp",
+    )?;
+    let refused =
+        session.refused("CREATE TABLE t AS SELECT uw_seems.turns(), NULL::e WHERE false")?;
+    ensure!(refused.state == "42501", "{refused}");
+    a.expect("SELECT to_regclass('uw_seems.t')", "~")
+}
+
+/// Tried out it is new and needs something temporary. In earnest it replaces what all nodes have, or needs nothing.
+fn a_function_that_differs_from_its_trial(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "uw_trial")?;
+    session.run(
+        "CREATE FUNCTION f() RETURNS int RETURN 1; CREATE TEMP SEQUENCE s; CREATE TABLE t(id int);
+         CREATE FUNCTION once(statement text) RETURNS bool LANGUAGE plpgsql AS
+           $$ BEGIN IF nextval('s') = 1 THEN EXECUTE statement; END IF; RETURN true; END $$;
+         CREATE DOMAIN pg_temp.hides AS int CHECK (once('ALTER FUNCTION f RENAME TO away'));
+         CREATE DOMAIN feigns AS int CHECK (once('CREATE TEMP TABLE made()'))",
+    )?;
+    for (function, domain) in [("f", "pg_temp.hides"), ("g", "feigns")] {
+        session.run("ALTER SEQUENCE s RESTART")?;
+        let refused = session.refused(&format!(
+            "CREATE OR REPLACE FUNCTION {function}() RETURNS int RETURN ('{{2}}'::{domain}[])[1]"
+        ))?;
+        ensure!(refused.state == "40001", "{function}: {refused}");
+    }
+    // What is as in its trial goes through, also a second time.
+    session.run(
+        "CREATE FUNCTION pg_temp.fires() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+         CREATE FUNCTION pg_temp.holds(int) RETURNS bool IMMUTABLE RETURN true;
+         CREATE CONSTRAINT TRIGGER late AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION pg_temp.fires();
+         CREATE POLICY p ON t USING (pg_temp.holds(id))",
+    )?;
+    for _ in 0..2 {
+        session.run(
+            "CREATE OR REPLACE FUNCTION h() RETURNS bool RETURN pg_temp.holds(1);
+             CREATE OR REPLACE TRIGGER soon AFTER INSERT ON t EXECUTE FUNCTION pg_temp.fires();
+             CREATE OR REPLACE RULE r AS ON DELETE TO t DO ALSO SELECT pg_temp.holds(1)",
+        )?;
+    }
+    session.run("DISCARD TEMP; DROP TABLE t")?;
+    a.expect("SELECT uw_trial.f(), to_regproc('uw_trial.g')", "1,~")
 }

@@ -3,44 +3,82 @@
 //! One that somebody has put into its way has no rights there (`function_rights`). But it would see the values of rows, and
 //! say what the index has for them.
 
-use super::shared_caches;
+use super::{function_rights, shared_caches};
 use crate::pg::parse::bytes;
 use crate::report;
 use core::cell::Cell;
-use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
+use pgrx::{FromDatum, PgSqlErrorCode};
 
 thread_local! {
     /// The owner of the function that the table itself names.
     static AUTHOR: Cell<Oid> = const { Cell::new(pg_sys::InvalidOid) };
 }
 
-/// Before a function is called, by the table if it `is_first`: an ERROR unless its owner could act as the table's, or as
-/// that of the first one.
+/// Before a function is called, by the table if it `is_first`. An ERROR if it, or something that it may find, is of a role
+/// that could act neither as the table's owner nor as that of the first one; or if it would give rights to what it finds.
 pub(crate) fn check(function: Oid, is_first: bool) {
     // A statement begins another turn; between turns no function of a user is called.
     let Some(table_owner) = shared_caches::needy_owner() else { return };
-    // SAFETY: look-ups inside a transaction; the row is read before it is given back.
-    unsafe {
-        let row =
-            pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::PROCOID as i32, function.into());
-        if row.is_null() {
-            return;
-        }
-        let owner = (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_proc>()).proowner;
-        pg_sys::ReleaseSysCache(row);
-        if is_first {
-            AUTHOR.set(owner);
-        }
-        if [table_owner, AUTHOR.get()].iter().all(|role| !pg_sys::has_privs_of_role(owner, *role)) {
-            let name =
-                String::from_utf8_lossy(&bytes(pg_sys::get_func_name(function))).into_owned();
-            report::error(
-                PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
-                format!("function {name} of another role is found by a function of an index"),
-                "That one has no search_path of its own.",
-                "",
-            );
-        }
+    let Some((owner, lends_rights)) = look_up(function) else { return };
+    if is_first {
+        AUTHOR.set(owner);
     }
+    let is_foreign = |one: Oid| {
+        // SAFETY: look-ups inside a transaction.
+        [table_owner, AUTHOR.get()]
+            .iter()
+            .all(|role| unsafe { !pg_sys::has_privs_of_role(one, *role) })
+    };
+    let class = pg_sys::ProcedureRelationId;
+    if is_foreign(owner) {
+        refuse(class, function, "of another role is found by a function of an index");
+    }
+    if lends_rights {
+        refuse(class, function, "of an index is SECURITY DEFINER");
+    }
+    if let Some(one) = function_rights::namesake(table_owner, is_foreign) {
+        refuse(one.class, one.oid, "of another role may be found by a function of an index");
+    }
+}
+
+/// The owner of a function, and whether it has his rights with its caller's path.
+fn look_up(function: Oid) -> Option<(Oid, bool)> {
+    let cache = pg_sys::SysCacheIdentifier::PROCOID as i32;
+    // SAFETY: a look-up inside a transaction; the row is read before it is given back. Settings are an array of texts,
+    // which are laid out as bytes are.
+    unsafe {
+        let row = pg_sys::SearchSysCache1(cache, function.into());
+        if row.is_null() {
+            return None;
+        }
+        let has_path = || {
+            let (column, mut is_null) = (pg_sys::Anum_pg_proc_proconfig as i16, false);
+            let settings = pg_sys::SysCacheGetAttr(cache, row, column, &raw mut is_null);
+            pgrx::Array::<&[u8]>::from_datum(settings, is_null)
+                .is_some_and(|all| all.iter().flatten().any(|one| one.starts_with(b"search_path=")))
+        };
+        let defined = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_proc>();
+        let found = (defined.proowner, defined.prosecdef && !has_path());
+        pg_sys::ReleaseSysCache(row);
+        Some(found)
+    }
+}
+
+fn refuse(class: Oid, object: Oid, why: &str) -> ! {
+    let address = pg_sys::ObjectAddress { classId: class, objectId: object, objectSubId: 0 };
+    // SAFETY: look-ups inside a transaction, which give copies or NULL.
+    let [kind, name] = unsafe {
+        [
+            pg_sys::getObjectTypeDescription(&raw const address, true),
+            pg_sys::getObjectIdentity(&raw const address, true),
+        ]
+        .map(|text| String::from_utf8_lossy(&bytes(text)).into_owned())
+    };
+    report::error(
+        PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+        format!("{kind} {name} {why}"),
+        "That function has no search_path of its own.",
+        "",
+    )
 }

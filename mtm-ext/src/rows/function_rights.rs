@@ -15,11 +15,12 @@
 
 use super::custom_settings::on_peer;
 use super::function_timeout::{self, Work};
+use super::namesakes::{self, Namesake};
 use super::shared_caches::{self, Turn};
 use crate::pg::parse::{bytes, c_text, elements, quoted};
 use crate::pg::rights::{self, User};
 use crate::pg::{catalog, compat, xact};
-use core::cell::Cell;
+use core::cell::{Cell, OnceCell};
 use core::ffi::CStr;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use pgrx::{pg_guard, pg_sys};
@@ -38,6 +39,10 @@ struct Path {
     whole: CString,
     /// What he can rely on.
     safe: CString,
+    /// The rest.
+    open: Vec<pg_sys::Oid>,
+    /// What others have there, once somebody has asked.
+    namesakes: OnceCell<Vec<Namesake>>,
 }
 
 thread_local! {
@@ -306,15 +311,26 @@ pub(crate) fn is_worth_another_try(sqlstate: &[u8; 5]) -> bool {
     })
 }
 
-fn with_path(owner: pg_sys::Oid, work: impl FnOnce(&Path)) {
+/// An object on an owner's whole path that may be found in the place of another one, of a role that `is_foreign`.
+pub(super) fn namesake(
+    owner: pg_sys::Oid,
+    is_foreign: impl Fn(pg_sys::Oid) -> bool,
+) -> Option<Namesake> {
+    with_path(owner, |path| {
+        let all = path.namesakes.get_or_init(|| namesakes::find(&path.open, &others(owner)));
+        all.iter().copied().find(|one| is_foreign(one.owner))
+    })
+}
+
+fn with_path<R>(owner: pg_sys::Oid, work: impl FnOnce(&Path) -> R) -> R {
     let changes = CHANGES.load(Relaxed);
     KNOWN.with_borrow_mut(|known| {
         if known.get(&owner).is_none_or(|path| path.changes != changes) {
             register();
             known.insert(owner, Path::of(owner));
         }
-        work(&known[&owner]);
-    });
+        work(&known[&owner])
+    })
 }
 
 /// The path that is in force.
@@ -351,7 +367,7 @@ impl Path {
             unsafe { bytes(pg_sys::GetConfigOptionResetString(c"search_path".as_ptr())) }
         });
         let others = others(owner);
-        let (mut whole, mut safe) = (Vec::new(), Vec::new());
+        let (mut whole, mut safe, mut open) = (Vec::new(), Vec::new(), Vec::new());
         for name in names(&given) {
             let name = match &name[..] {
                 // SAFETY: null if the role is gone; a copy.
@@ -373,13 +389,15 @@ impl Path {
             };
             if !others.iter().any(creates) && !has_objects_of(schema, &others) {
                 safe.push(quoted(&name));
+            } else {
+                open.push(schema);
             }
         }
         let path = |mut schemas: Vec<Vec<u8>>| {
             schemas.push(b"pg_temp".to_vec());
             c_text(&schemas.join(&b", "[..]))
         };
-        Self { changes, whole: path(whole), safe: path(safe) }
+        Self { changes, whole: path(whole), safe: path(safe), open, namesakes: OnceCell::new() }
     }
 }
 
@@ -418,15 +436,6 @@ fn others(owner: pg_sys::Oid) -> Vec<pg_sys::Oid> {
     found
 }
 
-/// The first columns of `pg_proc`, `pg_operator` and `pg_type`.
-#[repr(C)]
-struct Object {
-    _oid: pg_sys::Oid,
-    _name: pg_sys::NameData,
-    schema: pg_sys::Oid,
-    owner: pg_sys::Oid,
-}
-
 /// Whether one of these roles owns a function, an operator, a type or a relation, which has a type, in a schema.
 fn has_objects_of(schema: pg_sys::Oid, roles: &[pg_sys::Oid]) -> bool {
     let catalogs =
@@ -435,7 +444,7 @@ fn has_objects_of(schema: pg_sys::Oid, roles: &[pg_sys::Oid]) -> bool {
         // SAFETY: rows of these catalogs begin so.
         unsafe {
             scan(catalog, |row| {
-                let object = &*row.cast::<Object>();
+                let object = &*row.cast::<namesakes::Columns>();
                 object.schema == schema && roles.contains(&object.owner)
             })
         }

@@ -26,6 +26,7 @@ mod keyless_scan;
 pub mod keys;
 pub mod large_objects;
 mod lock_wait;
+mod namesakes;
 mod nested_types;
 mod object_names;
 mod open_table;

@@ -11,6 +11,8 @@ checks!("applied_as":
     triggers_of_truncated_tables,
     periods_of_foreign_keys,
     functions_in_the_way,
+    other_objects_in_the_way,
+    definers_without_a_path,
     functions_found_by_name,
     policies_hold_for_functions,
     functions_in_closed_schemas,
@@ -380,4 +382,50 @@ fn constants_when_a_node_leaves(a: &Arena) -> Result<()> {
         .one("SET ROLE ap_alice; INSERT INTO ap_counted DEFAULT VALUES RETURNING id")?;
     ensure!(next.parse::<u32>()? > 100, "{next}");
     own.cluster.destroy()
+}
+
+/// The writer's path does not lead to them, that of the other nodes does. They need no function of their owner to see values,
+/// or to choose what the index has.
+fn other_objects_in_the_way(a: &Arena) -> Result<()> {
+    let (sees, view) = ("CHECK (ap_says('sees') = 1)", "VIEW ap_it AS SELECT 1 AS v");
+    let (domain, function) = ("DOMAIN ap_it AS int", "FUNCTION ap_it(int) RETURNS int RETURN 1");
+    for (meant, body, in_the_way) in [
+        (domain, "n::ap_it", &format!("{domain} {sees}")[..]),
+        (function, "ap_it(n)", &format!("{domain} {sees}")),
+        (function, "(SELECT ap_it(n))", "AGGREGATE ap_it(int) (sfunc = int4pl, stype = int)"),
+        (view, "v FROM ap_it", "VIEW ap_it AS SELECT ap_says('sees') AS v"),
+    ] {
+        make_roles(a)?;
+        a.run(
+            1,
+            &format!(
+                "SET ROLE ap_alice; CREATE {in_the_way}; SET ROLE ap_bob; SET search_path = ap_bob; CREATE {meant};
+                 CREATE FUNCTION f(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN {body}; END';
+                 CREATE TABLE t(id int PRIMARY KEY); CREATE INDEX ON t(f(id))"
+            ),
+        )?;
+        let said = Said::now(a);
+        let refused = a.on(2)?.refused("SET search_path = ap_bob; INSERT INTO t VALUES (1)")?;
+        let says_why = refused.state == "42501" && refused.message.contains("of another role");
+        ensure!(says_why && refused.message.contains("public.ap_it"), "{in_the_way}: {refused}");
+        ensure!(said.since(a)?.is_empty(), "{in_the_way} was used");
+    }
+    a.run(1, GONE).map(drop)
+}
+
+/// Whatever it finds where others can create something would have its owner's rights.
+fn definers_without_a_path(a: &Arena) -> Result<()> {
+    make_roles(a)?;
+    a.run(
+        1,
+        "SET ROLE ap_bob; CREATE FUNCTION ap_defines(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE SECURITY DEFINER AS
+           'BEGIN RETURN n * ap_says(''defines''); END';
+         CREATE TABLE ap_defined(id int PRIMARY KEY); CREATE INDEX ON ap_defined(ap_defines(id))",
+    )?;
+    let insert = "INSERT INTO ap_defined VALUES (1)";
+    let refused = a.on(2)?.refused(insert)?;
+    ensure!(refused.state == "42501" && refused.message.contains("ap_defines"), "{refused}");
+    a.run(1, "ALTER FUNCTION ap_defines SET search_path = public")?;
+    a.run(2, insert)?;
+    a.run(1, GONE).map(drop)
 }

@@ -19,6 +19,7 @@ checks!("mtmctl_rights":
     a_schema_mtm_is_not_left_behind,
     a_move_names_code_that_would_run,
     rows_are_compared_as_their_owner,
+    a_view_is_filled_with_what_its_owner_trusts,
     a_move_uses_only_what_it_has_made,
     nothing_takes_the_place_of_what_moves,
 );
@@ -286,6 +287,34 @@ fn nothing_takes_the_place_of_what_moves(a: &Arena) -> Result<()> {
     there.run("DROP TABLE ctl_secret; CREATE TABLE ctl_secret(id int PRIMARY KEY)")?;
     old.moves(&new, &[], false, &["public.ctl_secret belongs to ctl_owner"])?;
     ensure!(there.one("SELECT count(*) FROM ctl_secret")? == "0", "he reads another role's rows");
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// The owner of the database has a better match in `public`. Only his own view finds it.
+fn a_view_is_filled_with_what_its_owner_trusts(a: &Arena) -> Result<()> {
+    // Later versions choose the path themselves.
+    if crate::host::major() >= 17 {
+        return Ok(());
+    }
+    let (old, new) = (Owned::new(a, "ctl-view-old")?, Owned::new(a, "ctl-view-new")?);
+    old.server.session(1)?.run(
+        "CREATE ROLE ctl_viewer; CREATE SCHEMA AUTHORIZATION ctl_viewer; SET ROLE ctl_viewer; SET search_path = ctl_viewer;
+         CREATE FUNCTION f(varchar) RETURNS text LANGUAGE sql AS 'SELECT lower($1)';
+         CREATE MATERIALIZED VIEW v AS SELECT f('A')",
+    )?;
+    old.owner()?.run(
+        "CREATE FUNCTION public.lower(varchar) RETURNS text LANGUAGE sql AS 'SELECT current_user::text';
+         CREATE FUNCTION public.own() RETURNS text LANGUAGE sql AS $$ SELECT lower('A'::varchar) $$;
+         CREATE MATERIALIZED VIEW public.v AS SELECT own()",
+    )?;
+    old.moves(&new, &[], true, &["follows"])?;
+    old.moves(&new, &["--switch"], true, &["the database has moved"])?;
+    let filled = new
+        .server
+        .session(1)?
+        .one("SELECT f || ' ' || own FROM ctl_viewer.v AS theirs, public.v")?;
+    ensure!(filled == "a ctl_owner", "{filled}");
     old.server.destroy()?;
     new.server.destroy()
 }

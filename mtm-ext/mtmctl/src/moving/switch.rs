@@ -66,11 +66,15 @@ fn compare_all(sides: &Sides) -> Result<()> {
         let refresh = format!("REFRESH MATERIALIZED VIEW {view}");
         // The server does it as the view's owner, whose functions may need the usual path.
         let is_ordinary = row.get(1).is_some_and(|superuser| superuser == "f");
-        let path = if is_ordinary { "RESET search_path; " } else { "" };
+        let path = match (is_ordinary, sides.trusted) {
+            (true, true) => "RESET search_path; ",
+            (true, false) => super::trust::PATH_OF_VIEW,
+            (false, _) => "",
+        };
         let step = Step::begin(&refresh);
         sides
             .new
-            .ask(&format!("{path}{refresh}"), &[])
+            .ask(&format!("{path}{refresh}"), &[("view", &view)])
             .with_context(|| format!("the new side failed in {refresh}"))?;
         step.end();
     }

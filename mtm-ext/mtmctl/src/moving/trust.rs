@@ -80,6 +80,19 @@ const POWERS: &str = "SELECT translate(format('role %I %s', r.rolname, power), E
          FROM pg_roles AS o WHERE o.rolname <> 'pg_database_owner') AS powers(has, power) \
      WHERE has";
 
+/// Takes those schemas of the usual path in which nobody has an object who could not act as the owner of `:view`.
+pub(super) const PATH_OF_VIEW: &str = r#"SELECT set_config('search_path',
+       concat(string_agg(quote_ident(n.nspname) || ', ', '' ORDER BY place), 'pg_temp'), false)
+     FROM pg_settings AS s, pg_class AS c, pg_namespace AS n,
+       regexp_matches(s.reset_val, '"((?:[^"]|"")*)"|([^,\s]+)', 'g') WITH ORDINALITY AS m(found, place),
+       coalesce(replace(found[1], '""', '"'), lower(found[2])) AS named
+     WHERE s.name = 'search_path' AND c.oid = :'view'::regclass
+       AND n.nspname = CASE named WHEN '$user' THEN pg_get_userbyid(c.relowner)::text ELSE named END
+       AND NOT EXISTS (SELECT FROM (SELECT proowner, pronamespace FROM pg_proc
+           UNION SELECT oprowner, oprnamespace FROM pg_operator
+           UNION SELECT typowner, typnamespace FROM pg_type) AS made(owner, schema)
+         WHERE schema = n.oid AND NOT pg_has_role(owner, c.relowner, 'USAGE')); "#;
+
 /// What the user can do about it.
 pub(super) const ADVICE: &str = "what ordinary roles have written would run as a superuser; say --trust-owners if \
      these roles may become that";

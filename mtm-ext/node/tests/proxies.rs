@@ -183,6 +183,8 @@ fn who_only_stands_in_line_goes_first_in_a_circle_and_only_there() {
         let said = format!("seed {seed}: {:?}, {:?}", world.all, world.lines);
         assert!(world.gave_way.is_empty(), "{said}");
         assert_eq!(world.went_first.is_empty(), !is_circle, "{said}");
+        // Who passes a proxy may lose against its locker.
+        assert!(world.went_first.is_subset(&world.lines), "{said}");
     }
 }
 

@@ -56,60 +56,48 @@ pub(super) fn follow_proxy(search: Search, locker: Ticket) {
 }
 
 /// Goes on at these processes of this node, and at whom they wait for here.
-pub(super) fn follow(search: Search, mut reached: Vec<usize>) {
+pub(super) fn follow(search: Search, first: Vec<usize>) {
     let all = proxies::all();
+    // Each with the search that has come to it, and from whom.
+    let mut reached: Vec<_> = first.into_iter().map(|at| (at as ProcNo, search, None)).collect();
     let mut next = 0;
-    while let Some(&at) = reached.get(next) {
-        follow_elsewhere(search, at);
-        reach(search, at as ProcNo, awaited_by(search, at, &all), &mut reached, next, &all);
+    while let Some(&(at, search, from)) = reached.get(next) {
         next += 1;
-    }
-}
-
-/// Adds the blockers of a waiter to those that are `reached`, of which so many came `earlier` than he.
-fn reach(
-    search: Search,
-    waiter: ProcNo,
-    blockers: Vec<ProcNo>,
-    reached: &mut Vec<usize>,
-    earlier: usize,
-    all: &[Seen],
-) {
-    for blocker in blockers {
-        match all.iter().find(|one| one.at == blocker) {
-            Some(proxy) => meet(search, waiter, &reached[..earlier], proxy, all),
-            None if reached.contains(&(blocker as usize)) => {}
-            None => reached.push(blocker as usize),
+        follow_elsewhere(search, at as usize);
+        let Some((search, blockers)) = awaited_by(search, at, &all) else { continue };
+        // It may have committed since it was found, and wait in its next transaction.
+        if from.is_some_and(|from| !blockers.is_empty() && !lockwait::next_to(from).contains(&at)) {
+            continue;
+        }
+        for blocker in blockers {
+            match all.iter().find(|one| one.at == blocker) {
+                Some(proxy) => meet(search, at, proxy, &all),
+                None if reached.iter().any(|one| (one.0, one.1) == (blocker, search)) => {}
+                None => reached.push((blocker, search, Some(at))),
+            }
         }
     }
 }
 
-/// Where this search goes on behind a process. A line can be put in another order, so it counts only for who has nothing
-/// else to wait for.
-fn awaited_by(search: Search, at: usize, all: &[Seen]) -> Vec<ProcNo> {
-    let waiter = at as ProcNo;
+/// How a search goes on behind a process, and where. A line can be put in another order, so it counts only for who has
+/// nothing else to wait for.
+fn awaited_by(search: Search, waiter: ProcNo, all: &[Seen]) -> Option<(Search, Vec<ProcNo>)> {
     let passed = proxies::passed_by(waiter, all);
     let (table, before) = match lockwait::obstacle(waiter, &passed) {
-        Obstacle::Processes(blockers) => return blockers,
+        Obstacle::Processes(blockers) => return Some((search, blockers)),
         Obstacle::Line(table, before) => (table, before),
     };
-    match shmem::row_locks(|locks| locks.found_in_line(at, search)) {
-        Some(next) if next == search => return before,
-        Some(own) => {
-            let mut reached = Vec::new();
-            reach(own, waiter, before, &mut reached, 0, all);
-            follow(own, reached);
-        }
-        None => {
-            let overtaken: Vec<i32> = before.into_iter().map(proc::pid_of).collect();
-            lock_queue::pass(waiter, table, &passed, &overtaken);
-        }
-    }
-    Vec::new()
+    let Some(search) = shmem::row_locks(|locks| locks.found_in_line(waiter as usize, search))
+    else {
+        let overtaken: Vec<i32> = before.into_iter().map(proc::pid_of).collect();
+        lock_queue::pass(waiter, table, &passed, &overtaken);
+        return None;
+    };
+    Some((search, before))
 }
 
-/// The search has come to somebody who waits for a proxy, by way of those `before`.
-fn meet(search: Search, waiter: ProcNo, before: &[usize], proxy: &Seen, all: &[Seen]) {
+/// The search has come to somebody who waits for a proxy.
+fn meet(search: Search, waiter: ProcNo, proxy: &Seen, all: &[Seen]) {
     let mut passed = proxies::passed_by(waiter, all);
     let Some(table) = lockwait::awaited_relation(waiter).filter(|_| !passed.contains(&proxy.pid))
     else {
@@ -119,14 +107,6 @@ fn meet(search: Search, waiter: ProcNo, before: &[usize], proxy: &Seen, all: &[S
         Met::Enough => {}
         Met::Wait(nodes, next) => send(nodes, next),
         Met::Passes => {
-            // Who only stands in line behind him goes first. That is safer: another locker may be about to use the table.
-            let overtakes = |at: &usize| {
-                let at = *at as ProcNo;
-                lock_queue::pass(at, table, &proxies::passed_by(at, all), &[proc::pid_of(waiter)])
-            };
-            if before.iter().rev().any(overtakes) {
-                return;
-            }
             passed
                 .extend(all.iter().filter(|one| one.proxy.is_tentative(table)).map(|one| one.pid));
             lock_queue::pass(waiter, table, &passed, &[]);

@@ -13,7 +13,8 @@ use mtm_core::{Gid, NodeSet};
 
 /// The clock of soft searches: nobody's ticket is later, so nobody ends them.
 const SOFT: u64 = u64::MAX;
-/// That of searches for somebody who only stands in line.
+/// That of searches for somebody who only stands in line. They take the place of soft ones, too: who goes past a proxy
+/// may lose against its locker, and who goes past a waiter risks nothing.
 const IN_LINE: u64 = SOFT - 1;
 
 /// A locker, as its proxies know it.
@@ -119,7 +120,7 @@ impl LockManager<'_> {
     /// which is to go first.
     pub fn found_in_line(&self, at: usize, search: Search) -> Option<Search> {
         let own = Ticket { clock: IN_LINE, node: self.me, place: at as u32 };
-        if search.victim.clock < IN_LINE {
+        if search.victim.clock != IN_LINE {
             return Some(Search { victim: own, hops: MOST_HOPS, ..search });
         }
         (search.victim != own).then_some(search)
@@ -234,7 +235,7 @@ impl LockManager<'_> {
         let Some(proxy) = self.proxy(at) else { return Met::Enough };
         let locker = proxy.locker.ticket;
         if proxy.is_tentative(table) {
-            if search.victim.clock != SOFT {
+            if search.victim.clock < IN_LINE {
                 return Met::Enough;
             }
             if search.victim == (Ticket { clock: SOFT, ..locker }) {

@@ -55,7 +55,8 @@ fn check(captured: &Captured, Effect { access, class, object, column }: Effect) 
     let Some(local) = local_objects(captured) else { return };
     // The statement may take from them what has made them local.
     let is_local = || belongs_to((class, object), local);
-    let may_last = access == ObjectAccessType::OAT_POST_CREATE
+    let is_new = access == ObjectAccessType::OAT_POST_CREATE;
+    let may_last = is_new
         && column == 0
         && [pg_sys::RelationRelationId, pg_sys::TypeRelationId].contains(&class);
     if !is_comparable(class) || !may_last && is_local() {
@@ -67,7 +68,7 @@ fn check(captured: &Captured, Effect { access, class, object, column }: Effect) 
     };
     let Some(identity) = identity else { return };
     let stays_here = may_last && is_local()
-        || is_here_only(class, object) && matches!(captured, Captured::Temporary(_))
+        || !is_new && is_here_only(class, object) && matches!(captured, Captured::Temporary(_))
         || temporary_dependencies::is_temporary(class, object)
         || has_temporary_trigger(class, object);
     if !stays_here {

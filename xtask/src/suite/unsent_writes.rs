@@ -404,6 +404,10 @@ fn a_function_that_differs_from_its_trial(a: &Arena) -> Result<()> {
         ))?;
         ensure!(refused.state == "40001", "{function}: {refused}");
     }
+    session
+        .run("CREATE TABLE own(); SELECT mtm.make_table_local('own'); ALTER SEQUENCE s RESTART")?;
+    let refused = session.refused("CREATE POLICY p ON own USING (('{2}'::feigns[])[1] > 0)")?;
+    ensure!(refused.state == "40001", "{refused}");
     // What is as in its trial goes through, also a second time.
     session.run(
         "CREATE FUNCTION pg_temp.fires() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
@@ -418,6 +422,6 @@ fn a_function_that_differs_from_its_trial(a: &Arena) -> Result<()> {
              CREATE OR REPLACE RULE r AS ON DELETE TO t DO ALSO SELECT pg_temp.holds(1)",
         )?;
     }
-    session.run("DISCARD TEMP; DROP TABLE t")?;
+    session.run("DISCARD TEMP; DROP TABLE t, own")?;
     a.expect("SELECT uw_trial.f(), to_regproc('uw_trial.g')", "1,~")
 }

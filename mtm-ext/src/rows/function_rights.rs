@@ -317,7 +317,11 @@ pub(super) fn namesake(
     is_foreign: impl Fn(pg_sys::Oid) -> bool,
 ) -> Option<Namesake> {
     with_path(owner, |path| {
-        let all = path.namesakes.get_or_init(|| namesakes::find(&path.open, &others(owner)));
+        let all = path.namesakes.get_or_init(|| {
+            let before_catalog =
+                names(path.whole.to_bytes()).iter().skip(1).any(|name| name == b"pg_catalog");
+            namesakes::find(&path.open, &others(owner), before_catalog)
+        });
         all.iter().copied().find(|one| is_foreign(one.owner))
     })
 }
@@ -387,7 +391,7 @@ impl Path {
                 compat::may_create_in_schema(schema, *role)
                     || compat::is_owner_of_schema(schema, *role)
             };
-            if !others.iter().any(creates) && !has_objects_of(schema, &others) {
+            if !others.iter().any(creates) && !namesakes::has_objects_of(schema, &others) {
                 safe.push(quoted(&name));
             } else {
                 open.push(schema);
@@ -436,21 +440,6 @@ fn others(owner: pg_sys::Oid) -> Vec<pg_sys::Oid> {
     found
 }
 
-/// Whether one of these roles owns a function, an operator, a type or a relation, which has a type, in a schema.
-fn has_objects_of(schema: pg_sys::Oid, roles: &[pg_sys::Oid]) -> bool {
-    let catalogs =
-        [pg_sys::ProcedureRelationId, pg_sys::OperatorRelationId, pg_sys::TypeRelationId];
-    catalogs.into_iter().any(|catalog| {
-        // SAFETY: rows of these catalogs begin so.
-        unsafe {
-            scan(catalog, |row| {
-                let object = &*row.cast::<namesakes::Columns>();
-                object.schema == schema && roles.contains(&object.owner)
-            })
-        }
-    })
-}
-
 /// Whether a catalog has such a row, as it is now.
 ///
 /// # Safety
@@ -475,7 +464,14 @@ fn register() {
     use pg_sys::SysCacheIdentifier as Cache;
     let rights = [Cache::AUTHMEMROLEMEM, Cache::AUTHOID, Cache::DATABASEOID, Cache::NAMESPACEOID];
     // What is made in a schema may become visible long after the right to make it has gone.
-    let objects = [Cache::PROCOID, Cache::OPEROID, Cache::TYPEOID];
+    let objects = [
+        Cache::PROCOID,
+        Cache::OPEROID,
+        Cache::TYPEOID,
+        Cache::COLLOID,
+        Cache::TSCONFIGOID,
+        Cache::TSDICTOID,
+    ];
     for cache in rights.into_iter().chain(objects) {
         // SAFETY: the callback lives as long as the process and touches only atomics.
         unsafe {

@@ -13,11 +13,11 @@ const CATALOGS: [u32; 6] = [1247, 1255, 2617, 3456, 3602, 3600];
 
 /// The first columns of these.
 #[repr(C)]
-pub(super) struct Columns {
+struct Columns {
     oid: Oid,
     name: pg_sys::NameData,
-    pub(super) schema: Oid,
-    pub(super) owner: Oid,
+    schema: Oid,
+    owner: Oid,
 }
 
 /// Such an object.
@@ -29,41 +29,59 @@ pub(super) struct Namesake {
 }
 
 impl Namesake {
+    const fn new(class: Oid, object: &Columns) -> Self {
+        Self { class, oid: object.oid, owner: object.owner }
+    }
+
+    fn may_stand_for(self, other: Self) -> bool {
+        self.owner != other.owner
+            && (self.class == other.class || self.can_be_called() && other.can_be_called())
+    }
+
     /// A cast can be written as a call, but to no row type.
-    fn may_stand_for(self, class: Oid) -> bool {
-        // SAFETY: a cache look-up; 0 for other types.
-        let is_cast = |of: Oid| unsafe { pg_sys::get_typ_typrelid(of) } == pg_sys::InvalidOid;
-        self.class == class
-            || (self.class, class) == (pg_sys::TypeRelationId, pg_sys::ProcedureRelationId)
-                && is_cast(self.oid)
+    fn can_be_called(self) -> bool {
+        match self.class {
+            // SAFETY: a cache look-up; 0 for other types.
+            pg_sys::TypeRelationId => unsafe {
+                pg_sys::get_typ_typrelid(self.oid) == pg_sys::InvalidOid
+            },
+            class => class == pg_sys::ProcedureRelationId,
+        }
     }
 }
 
-/// Those that these roles have in these schemas. Inside a transaction.
-pub(super) fn find(schemas: &[Oid], roles: &[Oid]) -> Vec<Namesake> {
+/// Whether one of these roles has anything in a schema that a name can find. Inside a transaction.
+pub(super) fn has_objects_of(schema: Oid, roles: &[Oid]) -> bool {
+    let mut found = false;
+    each(|_, one| found |= one.schema == schema && roles.contains(&one.owner));
+    found
+}
+
+/// Those that these roles have in these schemas, which may come `before_catalog` on the path. Inside a transaction.
+pub(super) fn find(schemas: &[Oid], roles: &[Oid], before_catalog: bool) -> Vec<Namesake> {
     let mut theirs: HashMap<Vec<u8>, Vec<Namesake>> = HashMap::new();
     each(|class, one| {
         if schemas.contains(&one.schema) && roles.contains(&one.owner) {
-            theirs.entry(name(one)).or_default().push(Namesake {
-                class,
-                oid: one.oid,
-                owner: one.owner,
-            });
+            theirs.entry(name(one)).or_default().push(Namesake::new(class, one));
         }
     });
     let mut found = Vec::new();
-    if !theirs.is_empty() {
-        each(|class, other| {
-            // SAFETY: reads the name of a schema.
-            let is_common = || unsafe { !pg_sys::isAnyTempNamespace(other.schema) };
-            let named = theirs.get(&name(other)).into_iter().flatten();
-            found.extend(
-                named.filter(|one| {
-                    one.owner != other.owner && one.may_stand_for(class) && is_common()
-                }),
-            );
-        });
+    if theirs.is_empty() {
+        return found;
     }
+    each(|class, other| {
+        for one in theirs.get(&name(other)).into_iter().flatten() {
+            // The server's own types are found first, and those of its information schema not at all.
+            let is_safe = [one.class, class] == [pg_sys::TypeRelationId; 2]
+                && other.oid.to_u32() < pg_sys::FirstNormalObjectId
+                && !before_catalog;
+            // SAFETY: reads the name of a schema.
+            let is_temporary = unsafe { pg_sys::isAnyTempNamespace(other.schema) };
+            if !is_safe && !is_temporary && one.may_stand_for(Namesake::new(class, other)) {
+                found.push(*one);
+            }
+        }
+    });
     found
 }
 

@@ -12,6 +12,7 @@ checks!("applied_as":
     periods_of_foreign_keys,
     functions_in_the_way,
     other_objects_in_the_way,
+    namesakes_come_and_go,
     definers_without_a_path,
     functions_found_by_name,
     policies_hold_for_functions,
@@ -190,6 +191,17 @@ fn policies_hold_for_functions(a: &Arena) -> Result<()> {
     )?;
     a.run(2, "SET ROLE ap_bob; INSERT INTO ap_looking VALUES (1), (2)")?;
     a.expect("SELECT count(*) FROM ap_looking", "2")?;
+    // Other nodes count the rows of such a table, and plan that with its indexes.
+    a.run(
+        1,
+        "SET ROLE ap_bob; CREATE FUNCTION ap_reads() RETURNS int LANGUAGE sql AS
+           'SELECT 1 / (1 - count(*)) FROM public.ap_shown';
+         CREATE FUNCTION ap_later() RETURNS int LANGUAGE sql AS 'SELECT; SELECT public.ap_reads()';
+         CREATE FUNCTION ap_peeks() RETURNS int IMMUTABLE
+           RETURN CASE WHEN inet_client_port() IS NULL THEN ap_later() END;
+         CREATE UNLOGGED TABLE ap_peeking(id int PRIMARY KEY); CREATE INDEX ON ap_peeking(id) WHERE id > ap_peeks()",
+    )?;
+    a.run(1, "SET ROLE ap_bob; ALTER TABLE ap_peeking SET LOGGED")?;
     a.run(1, GONE).map(drop)
 }
 
@@ -389,10 +401,12 @@ fn constants_when_a_node_leaves(a: &Arena) -> Result<()> {
 fn other_objects_in_the_way(a: &Arena) -> Result<()> {
     let (sees, view) = ("CHECK (ap_says('sees') = 1)", "VIEW ap_it AS SELECT 1 AS v");
     let (domain, function) = ("DOMAIN ap_it AS int", "FUNCTION ap_it(int) RETURNS int RETURN 1");
+    let aggregate = "AGGREGATE ap_it(int) (sfunc = int4pl, stype = int)";
     for (meant, body, in_the_way) in [
         (domain, "n::ap_it", &format!("{domain} {sees}")[..]),
         (function, "ap_it(n)", &format!("{domain} {sees}")),
-        (function, "(SELECT ap_it(n))", "AGGREGATE ap_it(int) (sfunc = int4pl, stype = int)"),
+        (function, "(SELECT ap_it(n))", aggregate),
+        (domain, "(SELECT ap_it(n))", aggregate),
         (view, "v FROM ap_it", "VIEW ap_it AS SELECT ap_says('sees') AS v"),
     ] {
         make_roles(a)?;
@@ -426,6 +440,29 @@ fn definers_without_a_path(a: &Arena) -> Result<()> {
     let refused = a.on(2)?.refused(insert)?;
     ensure!(refused.state == "42501" && refused.message.contains("ap_defines"), "{refused}");
     a.run(1, "ALTER FUNCTION ap_defines SET search_path = public")?;
+    a.run(2, insert)?;
+    a.run(1, GONE).map(drop)
+}
+
+/// Workers that have looked already look again. Names of the server's own tables and types are in nobody's way.
+fn namesakes_come_and_go(a: &Arena) -> Result<()> {
+    make_roles(a)?;
+    a.run(
+        1,
+        "SET ROLE ap_alice; CREATE TABLE public.attributes(); CREATE TABLE public.line();
+         SET ROLE ap_bob; CREATE TEXT SEARCH CONFIGURATION ap_bob.ap_words (COPY = simple);
+         CREATE FUNCTION ap_f(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN ap_says(''f''); END';
+         CREATE TABLE ap_t(id serial PRIMARY KEY); CREATE INDEX ON ap_t(ap_f(id))",
+    )?;
+    let insert = "INSERT INTO ap_t DEFAULT VALUES";
+    a.run(2, insert)?;
+    a.run(1, "SET ROLE ap_alice; CREATE TEXT SEARCH CONFIGURATION ap_words (COPY = english)")?;
+    let refused = a.on(2)?.refused(insert)?;
+    ensure!(
+        refused.message.contains("public.ap_words") && refused.hint.contains("search_path"),
+        "{refused}"
+    );
+    a.run(1, "DROP TEXT SEARCH CONFIGURATION ap_words")?;
     a.run(2, insert)?;
     a.run(1, GONE).map(drop)
 }

@@ -66,16 +66,19 @@ fn compare_all(sides: &Sides) -> Result<()> {
         let refresh = format!("REFRESH MATERIALIZED VIEW {view}");
         // The server does it as the view's owner, whose functions may need the usual path.
         let is_ordinary = row.get(1).is_some_and(|superuser| superuser == "f");
-        let path = match (is_ordinary, sides.trusted) {
-            (true, true) => "RESET search_path; ",
-            (true, false) => super::trust::PATH_OF_VIEW,
-            (false, _) => "",
+        let (path, advice) = match (is_ordinary, sides.trusted) {
+            (true, true) => ("RESET search_path; ", ""),
+            (true, false) => (
+                super::trust::PATH_OF_VIEW,
+                " (other roles' schemas are on its path only with --trust-owners)",
+            ),
+            (false, _) => ("", ""),
         };
         let step = Step::begin(&refresh);
         sides
             .new
-            .ask(&format!("{path}{refresh}"), &[("view", &view)])
-            .with_context(|| format!("the new side failed in {refresh}"))?;
+            .ask(&format!("{path}{refresh}"), &[("view", view)])
+            .with_context(|| format!("the new side failed in {refresh}{advice}"))?;
         step.end();
     }
     compare::run(sides, &mut follower)

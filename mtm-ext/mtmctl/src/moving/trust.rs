@@ -90,6 +90,9 @@ pub(super) const PATH_OF_VIEW: &str = r#"SELECT set_config('search_path',
        AND n.nspname = CASE named WHEN '$user' THEN pg_get_userbyid(c.relowner)::text ELSE named END
        AND NOT EXISTS (SELECT FROM (SELECT proowner, pronamespace FROM pg_proc
            UNION SELECT oprowner, oprnamespace FROM pg_operator
+           UNION SELECT collowner, collnamespace FROM pg_collation
+           UNION SELECT cfgowner, cfgnamespace FROM pg_ts_config
+           UNION SELECT dictowner, dictnamespace FROM pg_ts_dict
            UNION SELECT typowner, typnamespace FROM pg_type) AS made(owner, schema)
          WHERE schema = n.oid AND NOT pg_has_role(owner, c.relowner, 'USAGE')); "#;
 

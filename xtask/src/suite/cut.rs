@@ -2,6 +2,7 @@
 //! which what a node sends arrives. What is on its way arrives late, or never.
 
 use super::arena::Arena;
+use crate::process::{self, State};
 use crate::server::DATABASE;
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -11,6 +12,9 @@ use std::time::Duration;
 
 /// How long nodes may take to be connected to each other.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(30);
+
+/// A node that does not answer for so long may wait for a process that stands still.
+const ANSWERS_WITHIN: Duration = Duration::from_millis(500);
 
 /// Ways between nodes that are cut while this lives, unless they are healed.
 #[derive(Debug)]
@@ -25,17 +29,17 @@ impl Cut {
     /// When a node does not say who serves its peers.
     pub(super) fn between(a: &Arena, node: usize, others: &[usize]) -> Result<Self> {
         // Who has lost a connection connects again; all are looked up at one time.
-        let processes = until("the nodes serve each other", CONNECTED_WITHIN, || {
-            let mut processes = Vec::new();
+        let ends = until("the nodes serve each other", CONNECTED_WITHIN, || {
+            let mut ends = Vec::new();
             for other in others {
-                processes.extend(serving(a, node, *other)?);
-                processes.extend(serving(a, *other, node)?);
+                ends.push((node, serving(a, node, *other)?));
+                ends.push((*other, serving(a, *other, node)?));
             }
-            Ok(Some(processes))
+            Ok(Some(ends))
         })?;
-        let cut = Self { processes };
-        for process in &cut.processes {
-            kill(*process, Signal::SIGSTOP)?;
+        let cut = Self { processes: ends.iter().flat_map(|(_, pids)| pids).copied().collect() };
+        for (node, pids) in &ends {
+            stop_at_rest(a, *node, pids.iter().map(|pid| pid.as_raw()))?;
         }
         Ok(cut)
     }
@@ -51,9 +55,7 @@ impl Cut {
         )?;
         let pids = rows.into_iter().flatten().flatten().map(|pid| Ok(Pid::from_raw(pid.parse()?)));
         let cut = Self { processes: pids.collect::<Result<_>>()? };
-        for process in &cut.processes {
-            kill(*process, Signal::SIGSTOP)?;
-        }
+        stop_at_rest(a, node, cut.processes.iter().map(|pid| pid.as_raw()))?;
         Ok(cut)
     }
 
@@ -84,6 +86,34 @@ impl Drop for Cut {
             let _ = kill(*process, Signal::SIGCONT);
         }
     }
+}
+
+/// Stops processes of a node, each in a moment in which it waits. Otherwise it may have a lock in shared memory, and
+/// the whole node would stand still with it.
+pub(super) fn stop_at_rest(
+    a: &Arena,
+    node: usize,
+    pids: impl IntoIterator<Item = i32>,
+) -> Result<()> {
+    let session = a.cluster.node(node)?.connect_as(DATABASE, "mtm_admin")?.patience(ANSWERS_WITHIN);
+    for pid in pids.into_iter().map(Pid::from_raw) {
+        let works = format!(
+            "SELECT count(*) FROM pg_stat_activity WHERE pid = {pid}
+             AND coalesce(wait_event_type IN ('LWLock', 'IO'), true)"
+        );
+        until("a process is stopped while it waits", CONNECTED_WITHIN, || {
+            // One that has ended takes nothing either.
+            let _ = kill(pid, Signal::SIGSTOP);
+            let stands = || Ok((process::state(pid.as_raw()) != Some(State::Alive)).then_some(()));
+            let rests = until("it stands still", CONNECTED_WITHIN, stands)
+                .and_then(|()| Ok(session.one(&works)? == "0"));
+            if !matches!(rests, Ok(true)) {
+                kill(pid, Signal::SIGCONT)?;
+            }
+            Ok(rests?.then_some(()))
+        })?;
+    }
+    Ok(())
 }
 
 /// Processes of a node that take what a peer sends, or send it what it asks for.

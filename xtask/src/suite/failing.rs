@@ -404,7 +404,7 @@ fn a_worker_ends_before_its_task(a: &Arena) -> Result<()> {
         // Its client was answered before node 2 had committed it.
         all_finished()?;
         let pids = workers(a, KIND)?;
-        signal(&pids, Signal::SIGSTOP)?;
+        super::cut::stop_at_rest(a, 2, pids.iter().copied())?;
         let refused = std::thread::scope(|scope| {
             let insert = "SET multimaster.commit_retries = 0;
                 INSERT INTO x_work SELECT g, repeat('x', 100) FROM generate_series(1, 999) g";

@@ -371,7 +371,7 @@ fn two_go_on(a: &Arena, table: &str, silence: impl FnOnce(&Session) -> Result<()
     let plan = Plan { clients: 1, pause: Duration::from_millis(5), ..Plan::new(table, &[1, 2]) };
     let gone_on = under_load(a, &plan, |load| {
         load.goes_on(&[1, 2], 50, GO_ON_WITHIN)?;
-        send(sender, Signal::SIGSTOP)?;
+        super::cut::stop_at_rest(a, 3, [sender])?;
         silence(&admin)?;
         until("node 3 is left out", GO_ON_WITHIN, || {
             let two = "SELECT NOT 3 = ANY (gen_members) FROM mtm.status()";

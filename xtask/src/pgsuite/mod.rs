@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// So many changed lines are allowed; `CONTRIBUTING.md` explains them.
-const ALLOWED: usize = 60;
+const ALLOWED: usize = 37;
 
 /// Options of this layer alone.
 #[derive(Debug, Clone, clap::Args)]

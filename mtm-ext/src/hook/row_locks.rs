@@ -8,7 +8,9 @@ use crate::pg::{lockwait, proc, session, shmem, timeouts};
 use crate::{guc, report};
 use core::cell::{Cell, RefCell};
 use mtm_core::{Instant, NodeId, NodeSet};
-use mtm_node::lock_manager::{ASK_AGAIN_US, LockMessage, Request, Row, Standing, Strength, Wish};
+use mtm_node::lock_manager::{
+    ASK_AGAIN_US, LockMessage, Request, Row, Standing, Strength, Ticket, Wish,
+};
 use mtm_node::protocol::Protocol;
 use pgrx::PgSqlErrorCode;
 
@@ -46,13 +48,15 @@ struct Wait {
     begun: Instant,
     ask: Instant,
     search: Instant,
+    /// The lockers that were asked to step back.
+    overtaken: Vec<Ticket>,
 }
 
 impl Wait {
     fn new(request: Request, policy: Policy) -> Self {
         let now = proc::now();
         let (ask, search) = (now.plus_us(ASK_AGAIN_US), now.plus_us(timeouts::deadlock_us()));
-        Self { request, policy, begun: now, ask, search }
+        Self { request, policy, begun: now, ask, search, overtaken: Vec::new() }
     }
 
     /// If it wants a table, a locker may wait for this very transaction. As on one server it goes first, or finds the
@@ -65,7 +69,10 @@ impl Wait {
             |one: &proxies::Seen| lockwait::next_to(one.at).contains(&proc::my_procno());
         for locker in proxies::all().into_iter().filter(is_behind).map(|one| one.proxy.locker) {
             match locker.steps_back {
+                // It has the table from an earlier statement. To begin again and again would keep it from searching.
+                true if self.overtaken.contains(&locker.ticket) => {}
                 true => {
+                    self.overtaken.push(locker.ticket);
                     send(NodeSet::only(locker.ticket.node), LockMessage::StepBack(locker.ticket))
                 }
                 false => self.search = self.begun,

@@ -169,6 +169,7 @@ fn deadlocks_end(a: &Arena) -> Result<()> {
         ],
         [left, right, "ALTER TABLE tl_right ADD w int", "CREATE INDEX ON tl_left(v)"],
         ["TRUNCATE tl_left", right, right, left],
+        ["LOCK tl_left", right, "LOCK tl_right", "LOCK tl_left"],
         ["SELECT FROM tl_left", "SELECT FROM tl_left", "LOCK tl_left", "LOCK tl_left"],
     ] {
         one.run(&format!("BEGIN; {has}"))?;

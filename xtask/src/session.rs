@@ -6,7 +6,7 @@ use futures_util::stream::{StreamExt, poll_fn};
 use std::fmt;
 use std::future::Future;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
@@ -162,7 +162,14 @@ impl Session {
     /// # Errors
     /// The server's error.
     pub fn run(&self, sql: &str) -> Result<Rows, SqlError> {
-        let messages = limited(self.limit, self.client.simple_query(sql))?;
+        let begun = Instant::now();
+        let messages =
+            limited(self.limit, self.client.simple_query(sql)).map_err(|mut error| {
+                if error.state.is_empty() && begun.elapsed() >= PATIENCE {
+                    error.detail = self.activity().unwrap_or_else(|error| error.to_string());
+                }
+                error
+            })?;
         let mut rows = Rows::new();
         for message in messages {
             match message {
@@ -174,6 +181,18 @@ impl Session {
             }
         }
         Ok(rows)
+    }
+
+    /// Who waits for whom on the server: of a standstill in CI nothing else is left.
+    fn activity(&self) -> Result<String, SqlError> {
+        let other = Self::open(&format!("{} application_name=mtm_admin", self.conninfo))?;
+        other.patience(Duration::from_secs(5)).one(
+            "SELECT concat(string_agg(concat_ws(' ', pid, backend_type, state, wait_event,
+                        nullif(pg_blocking_pids(pid), '{}'), left(query, 100)), E'\\n'),
+                    (SELECT E'\\nprepared: ' || string_agg(gid, ' ') FROM pg_prepared_xacts))
+             FROM pg_stat_activity
+             WHERE (state <> 'idle' OR xact_start IS NOT NULL) AND pid <> pg_backend_pid()",
+        )
     }
 
     /// Column names and rows of one query in the simple protocol.

@@ -9,20 +9,11 @@ use super::sequences;
 use crate::config::Config;
 use crate::health::{self, Cause};
 use crate::pg::conn::{Conn, ConnError};
-use crate::pg::{proc, shmem, xact};
+use crate::pg::{shmem, xact};
 use crate::{cluster, durable, report};
 use mtm_core::{NodeId, NodeSet};
 use mtm_generations::NodeStatus;
 use pgrx::prelude::*;
-
-/// How long this node's own processes may take to end, in microseconds.
-const ENDED_WITHIN_US: u64 = 20_000_000;
-const LOOK_US: u64 = 50_000;
-
-/// Ends those that work on the cluster's transactions. Idle ones would wait for more.
-const END_WORKERS: &str = "SELECT pg_catalog.pg_terminate_backend(pid) \
-     FROM pg_catalog.pg_stat_activity \
-     WHERE backend_type ~ '^mtm-' AND backend_type <> 'mtm-monitor'";
 
 const LEFT: &str = "this node was dropped from its cluster at its own wish; run mtm.leave() again to \
                     make it an ordinary server";
@@ -51,13 +42,11 @@ fn leave() {
     let own = members::connect_all(&config, NodeSet::only(me)).pop();
     let Some(mut own) = own else { refuse("this node is not in its own configuration", "", "") };
     go_on_behind(&config, me);
-    await_that("this node notices that it was dropped", || cluster::status() != NodeStatus::Online);
+    members::await_that("this node notices that it was dropped", "Run mtm.leave() again.", || {
+        cluster::status() != NodeStatus::Online
+    });
     drop_slots(&mut own);
     own.run("SELECT mtm.unconfigure_node()", &[]);
-    await_that("the workers of this node end", || own.ask(END_WORKERS, &[]).is_none());
-    // The last thing that some of them found out may be that the others do not know this node.
-    durable::remove();
-    health::reset();
     own.run("CALL mtm.give_up_prepared()", &[]);
     report::notice(
         "this server is on its own now: what clients write here is in no cluster".to_owned(),
@@ -140,15 +129,4 @@ fn drop_slots(own: &mut Member) {
          FROM pg_catalog.pg_replication_slots WHERE slot_name ~ '^mtm_(slot|copy)_[0-9]+$'";
     own.run(FREE, &[]);
     own.run(DROP, &[]);
-}
-
-fn await_that(what: &str, mut is_so: impl FnMut() -> bool) {
-    let start = proc::now();
-    while !is_so() {
-        if proc::now().since(start) > ENDED_WITHIN_US {
-            refuse(format!("gave up waiting until {what}"), "", "Run mtm.leave() again.");
-        }
-        proc::wait(None, Some(LOOK_US));
-        proc::check_interrupts();
-    }
 }

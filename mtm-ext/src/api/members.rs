@@ -11,6 +11,8 @@ use std::io;
 
 /// How long a change may take until the nodes have agreed on it, in microseconds.
 const AGREED_WITHIN_US: u64 = 20_000_000;
+/// How long this node's own processes may take to follow it, in microseconds.
+const FOLLOWED_WITHIN_US: u64 = 20_000_000;
 const LOOK_US: u64 = 20_000;
 
 /// A node, and a connection to it.
@@ -151,6 +153,18 @@ pub fn agree(wanted: impl Fn(&Configuration) -> Option<Configuration>) {
                 &crate::cluster::status_reason(),
                 "See mtm.status(). Run the same again when all nodes are online.",
             );
+        }
+        proc::wait(None, Some(LOOK_US));
+        proc::check_interrupts();
+    }
+}
+
+/// Waits for something on this node; an ERROR with this hint if it does not happen.
+pub fn await_that(what: &str, hint: &str, mut is_so: impl FnMut() -> bool) {
+    let start = proc::now();
+    while !is_so() {
+        if proc::now().since(start) > FOLLOWED_WITHIN_US {
+            refuse(format!("gave up waiting until {what}"), "", hint);
         }
         proc::wait(None, Some(LOOK_US));
         proc::check_interrupts();

@@ -22,6 +22,7 @@ mod sequences;
 mod set_conninfo;
 pub mod standby;
 mod status;
+mod unconfigure;
 
 use crate::ddl;
 use crate::pg::shmem::health::Values;

@@ -97,7 +97,6 @@ mod utility_hook;
 pub(crate) mod watched;
 mod writes_in_rewrites;
 
-pub(crate) use crate::rows::restore_identities;
 pub(crate) use add_column_default::set as set_missing_value;
 pub(crate) use apply::{apply, apply_used, replay};
 pub(crate) use applying::running as applies_statement;

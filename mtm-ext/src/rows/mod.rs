@@ -51,7 +51,9 @@ pub use error::{Suspicious, digest_of_row, failed_row, failing_table, leave_row}
 pub use keyless_notice::init;
 pub use object_names::names_objects;
 pub(crate) use object_names::types_of_rows;
-pub use replica_identity::{ensure_replica_identity, restore_identities, user_chooses};
+pub use replica_identity::{
+    ensure_replica_identity, given_identities, restore_identities, user_chooses,
+};
 pub use send_plan::{OWN_TABLES, is_bookkeeping};
 pub use store::store;
 pub(crate) use target::may_call;

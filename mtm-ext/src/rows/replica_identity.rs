@@ -62,7 +62,7 @@ pub unsafe fn ensure_replica_identity(relid: pg_sys::Oid) -> bool {
 
 /// Gives every table back the identity that it had before it was a cluster's.
 pub fn restore_identities() {
-    for table in all_ours() {
+    for table in given_identities() {
         // SAFETY: inside a transaction; locked as in `ensure_replica_identity`.
         unsafe {
             pg_sys::LockRelationOid(table, pg_sys::ShareRowExclusiveLock as i32);
@@ -138,7 +138,8 @@ fn is_ours(relid: pg_sys::Oid) -> bool {
         }
 }
 
-fn all_ours() -> Vec<pg_sys::Oid> {
+/// The tables that have REPLICA IDENTITY FULL from us.
+pub fn given_identities() -> Vec<pg_sys::Oid> {
     if !has_list() {
         return Vec::new();
     }

@@ -222,13 +222,13 @@ pub fn finish_and_tell(gid: impl Into<Vec<u8>>, commit: bool, notifications: &No
     commit_record::unmark_commit_record();
 }
 
-/// COMMIT PREPARED within the running transaction, whatever becomes of that; `false` if none of this name is prepared.
-pub fn commit_now(gid: &str) -> bool {
+/// [`finish`] within the running transaction, whatever becomes of that; `false` if none of this name is prepared.
+pub fn finish_now(gid: &str, commit: bool) -> bool {
     let is_there = finds(NAMED, gid);
     if is_there {
         let gid = CString::new(gid).expect("a gid has no zero byte");
         // SAFETY: inside a transaction of a superuser; it touches nothing of that one.
-        unsafe { sys::FinishPreparedTransaction(gid.as_ptr(), true) };
+        unsafe { sys::FinishPreparedTransaction(gid.as_ptr(), commit) };
     }
     is_there
 }

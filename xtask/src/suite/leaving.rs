@@ -12,7 +12,7 @@ use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
-checks!("leaving": leaves_under_load, old_versions_are_updated);
+checks!("leaving": leaves_under_load, leaves_with_transactions_in_doubt, old_versions_are_updated);
 
 fn leaves_under_load(a: &Arena) -> Result<()> {
     let mut own = own_cluster(a, "left")?;
@@ -48,6 +48,43 @@ fn leaves_under_load(a: &Arena) -> Result<()> {
     ensure!(refused.contains("cannot go on without this one"), "{refused}");
     own.can_write()?;
     left.kill()?;
+    own.cluster.destroy()
+}
+
+/// A dropped node never hears what became of those it has voted for, and they have locks that leaving needs.
+fn leaves_with_transactions_in_doubt(a: &Arena) -> Result<()> {
+    let own = own_cluster(a, "doubt")?;
+    own.run(
+        1,
+        "CREATE TABLE l_keyless(id int); CREATE SEQUENCE l_down INCREMENT -5;
+         INSERT INTO j_serial(client) VALUES (1)",
+    )?;
+    own.run(1, "BEGIN; INSERT INTO l_keyless VALUES (1); PREPARE TRANSACTION 'l_users'")?;
+    let left = own.cluster.node(3)?;
+    let holder = own.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?;
+    holder.run("BEGIN; LOCK j_serial IN SHARE MODE")?;
+    let (written, killed) = Arena::both(
+        || own.run(1, "INSERT INTO l_keyless VALUES (2); INSERT INTO j_serial(client) VALUES (2)"),
+        || {
+            let voted = until("node 3 has voted", GO_ON_WITHIN, || {
+                Ok((own.ask(3, "SELECT count(*) FROM pg_prepared_xacts")? == "2").then_some(()))
+            });
+            left.kill()?;
+            holder.run("ROLLBACK")?;
+            voted
+        },
+    );
+    // Either outcome will do: node 3 hears of none.
+    drop(written);
+    killed?;
+    until("node 3 is dropped", GO_ON_WITHIN, || own.run(1, "SELECT mtm.drop_node(3)").map(Some))?;
+    left.start()?;
+    let session = left.connect_as(DATABASE, "mtm_admin")?.patience(Duration::from_secs(60));
+    let refused = session.refused("SELECT mtm.leave()")?;
+    ensure!(refused.detail == "l_users", "{refused}");
+    session.run("ROLLBACK PREPARED 'l_users'")?;
+    session.run("SELECT mtm.leave()")?;
+    is_ordinary(left)?;
     own.cluster.destroy()
 }
 

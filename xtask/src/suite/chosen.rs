@@ -147,9 +147,9 @@ fn constraints_of_tables_with_similar_names(a: &Arena) -> Result<()> {
     a.same(&all_names("cc")).map(drop)
 }
 
-/// What several application servers do when they start. One server answers 23505 or 42P07 as well.
+/// What several application servers do when they start. One server answers 23505, 42P07 or 42710 as well.
 fn is_told_to_retry(error: &SqlError) -> bool {
-    is_retryable(error) || ["23505", "42P07"].contains(&error.state.as_str())
+    is_retryable(error) || ["23505", "42P07", "42710"].contains(&error.state.as_str())
 }
 
 fn tables_made_on_all_nodes_at_once(a: &Arena) -> Result<()> {

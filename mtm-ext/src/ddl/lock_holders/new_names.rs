@@ -6,6 +6,7 @@ use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::compat;
 use crate::pg::parse::{bytes, c_text, tag};
 use mtm_node::lock_manager::{Row, Strength};
+use mtm_node::reach::Reach;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 
 /// A transaction that has so many rows and names asks for no more names: the rest of its room is for rows.
@@ -33,8 +34,12 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
     }
     // No table has an empty name. So a node that alone creates things asks nobody.
     let row = Row { table: hash_name(b"", b""), key: name.key() };
-    if (callbacks().lock_row)(row, Strength::Update, Policy::Wait) == Got::Asked && name.is_taken()
-    {
+    if (callbacks().lock_row)(row, Strength::Update, Policy::Wait) != Got::Asked {
+        return;
+    }
+    // Who had the name may be committed on its node only, and would appear here in the middle of the statement.
+    (callbacks().await_promised)(Reach::ALL, &mut || ());
+    if name.is_taken() {
         (callbacks().free_rows)(had);
     }
 }

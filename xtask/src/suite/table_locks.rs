@@ -29,6 +29,7 @@ checks!("table_locks":
     partitions_lock_both_ends_of_foreign_keys,
     a_sequence_is_changed_between_its_users,
     timeouts_leave_earlier_locks,
+    timeouts_are_not_for_the_network,
     nobody_waits_for_who_may_not_change,
     locks_end_with_their_node_or_proxy,
     lockers_among_writers,
@@ -264,6 +265,8 @@ fn statements_wait_at_parents_and_views(a: &Arena) -> Result<()> {
     let view = "CREATE VIEW tl_all_days AS SELECT * FROM tl_days";
     a.run(1, &format!("CREATE TABLE tl_days(id int PRIMARY KEY, v int) PARTITION BY LIST (id); {}; {}; {view}", part(1), part(2)))?;
     a.run(1, "INSERT INTO tl_days VALUES (1, 1), (2, 2)")?;
+    // NOWAIT does not wait for a commit that is still being finished.
+    a.run(2, "BEGIN; LOCK tl_days; COMMIT")?;
     let (one, two) = (a.on(1)?, a.on(2)?);
     one.run(&format!("BEGIN; {}", part(1)))?;
     a.run(2, "BEGIN; LOCK tl_days NOWAIT")?;
@@ -328,6 +331,16 @@ fn a_sequence_is_changed_between_its_users(a: &Arena) -> Result<()> {
         commit(&two)
     })??;
     a.expect(&format!("SELECT nextval('tl_numbers') > {last}"), "t")
+}
+
+/// `lock_timeout` is for waits for somebody, however long the way to other nodes takes.
+fn timeouts_are_not_for_the_network(a: &Arena) -> Result<()> {
+    for node in a.ids() {
+        a.run(node, &format!("CREATE TABLE tl_unused{node}(id int PRIMARY KEY)"))?;
+        a.expect(&format!("SELECT count(*) FROM tl_unused{node}"), "0")?;
+        a.run(node, &format!("BEGIN; SET lock_timeout = '1ms'; LOCK tl_unused{node}; COMMIT"))?;
+    }
+    Ok(())
 }
 
 /// Migrations give up and try again, so that nobody stands in line for long.
@@ -450,8 +463,10 @@ fn one_name_from_two_nodes(a: &Arena) -> Result<()> {
         one.run(&format!("BEGIN; {create}"))?;
         let second = while_waits(a, 2, &two, &format!("BEGIN; {create}"), || commit(&one))?;
         if let Err(error) = second {
+            // One server has looked for the name before it waits.
+            let finds_it = a.cluster.kind == Kind::Multimaster && create.contains("IF NOT EXISTS");
             ensure!(
-                ["23505", "42P07", "42710"].contains(&error.state.as_str()),
+                !finds_it && ["23505", "42P07", "42710"].contains(&error.state.as_str()),
                 "{create}: {error}"
             );
         }

@@ -68,6 +68,12 @@ impl Links {
         Some((link.node, Interest { fd: link.conn.fd(), read: true, write: !link.is_sent }))
     }
 
+    /// A node on which somebody is in the way of the last order.
+    pub(super) fn waiting(&self) -> Option<NodeId> {
+        let waits = |link: &&Link| link.open == 1 && link.last == Answer::Waits;
+        self.all.iter().find(waits).map(|link| link.node)
+    }
+
     /// What one has answered to the last order that has not done it.
     pub(super) fn refusal(&self) -> Option<Answer> {
         let answers = self.all.iter().filter(|link| link.open == 0).map(|link| link.last);
@@ -84,7 +90,9 @@ impl Link {
             match self.conn.copy_data()? {
                 CopyIn::Data(bytes) => {
                     self.last = Answer::decode(&bytes).ok_or_else(broken)?;
-                    self.open = self.open.checked_sub(1).ok_or_else(broken)?;
+                    if self.last != Answer::Waits {
+                        self.open = self.open.checked_sub(1).ok_or_else(broken)?;
+                    }
                 }
                 CopyIn::WouldBlock => return Ok(()),
                 CopyIn::End => return Err(broken()),

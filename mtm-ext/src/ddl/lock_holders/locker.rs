@@ -150,15 +150,18 @@ fn await_answers(start: Instant, first: &Place) -> bool {
             Some(_) => refuse(first),
             None => {}
         }
-        let Some((node, interest)) = next else { return true };
+        let Some((_, interest)) = next else { return true };
         match shmem::row_locks(|locks| locks.awaiting(me())) {
             Awaiting::Deadlock => report::deadlock(),
             Awaiting::StepsBack => return false,
             Awaiting::Waits => {}
         }
         let now = proc::now();
-        let left = timeouts::lock_us().map(|limit| limit.saturating_sub(now.since(start)));
-        if left == Some(0) {
+        // It is for waits for somebody's lock, not for answers.
+        let waiting = LINKS.with_borrow(Links::waiting);
+        let left =
+            waiting.and(timeouts::lock_us()).map(|limit| limit.saturating_sub(now.since(start)));
+        if let (Some(node), Some(0)) = (waiting, left) {
             expire(node);
         }
         if !serves() {

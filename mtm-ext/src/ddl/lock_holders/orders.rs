@@ -41,11 +41,15 @@ pub(super) enum Answer {
     Busy = b'b',
     /// The server there has found a deadlock.
     Deadlock = b'x',
+    /// Somebody has a table, and is waited for. One of the others follows.
+    Waits = b'w',
 }
 
 impl Answer {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        [Self::Done, Self::Busy, Self::Deadlock].into_iter().find(|one| bytes == [*one as u8])
+        [Self::Done, Self::Busy, Self::Deadlock, Self::Waits]
+            .into_iter()
+            .find(|one| bytes == [*one as u8])
     }
 }
 

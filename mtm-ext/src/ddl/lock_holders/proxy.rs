@@ -231,6 +231,7 @@ fn wait(body: impl Fn()) -> Result<(), Answer> {
     thread_local! {
         static CLOCK: OnceCell<sys::TimeoutId> = const { OnceCell::new() };
     }
+    pipe::send(&[Answer::Waits as u8]);
     while !pipe::more_waiting() && !pipe::is_readable() {
         // SAFETY: inside a transaction. A part of it is begun and ended here, whatever happens in between, and what it has
         // changed is put back; locks of the session outlive it. The handler does what handlers may do.

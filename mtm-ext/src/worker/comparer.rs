@@ -5,7 +5,7 @@
 use crate::api::checking::continuous::{self, Turns};
 use crate::pg::{bgworker, proc, shmem, sqlrun, xact};
 use crate::transaction::prepared;
-use crate::{durable, guc};
+use crate::{durable, guc, machine};
 use core::panic::AssertUnwindSafe;
 use core::sync::atomic::Ordering;
 use mtm_core::{Instant, NodeId};
@@ -22,16 +22,18 @@ pub fn run() {
     bgworker::connect_to_database(header.database.load(Ordering::Relaxed));
     xact::set_applying();
     let Some(me) = header.me() else { return };
-    let (mut next, mut turns, mut was_ours) = (Instant(0), Turns::default(), true);
+    let (mut next, mut turns, mut ours_in) = (Instant(0), Turns::default(), None);
     bgworker::report_idle();
     doubt(me);
     loop {
         bgworker::handle_signals();
         let is_ours = continuous::is_ours();
-        if was_ours && !is_ours {
+        // Another node may have come, compared and gone between two looks.
+        let generation = machine::look(|node| node.membership().current().generation.num);
+        let was_ours_in = core::mem::replace(&mut ours_in, generation.filter(|_| is_ours));
+        if was_ours_in.is_some() && was_ours_in != ours_in {
             doubt(me);
         }
-        was_ours = is_ours;
         if is_ours && proc::now() >= next {
             next = turn(me, &mut turns);
         }

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 const LOOK: Duration = Duration::from_millis(200);
 /// How long the node that is copied may take to be online again.
 const ONLINE_WITHIN: Duration = Duration::from_secs(60);
+/// How long the others may take to go on without a node that was lost just now.
+const GOES_ON_WITHIN: Duration = Duration::from_secs(10);
 
 /// Options of `mtmctl join`.
 #[derive(Debug, clap::Args)]
@@ -111,7 +113,9 @@ fn reach(programs: &Path, from: &str) -> Result<Member> {
         node.has_extension().context("could not ask the node that --from names")?,
         "the database that --from names does not have the extension multimaster"
     );
-    let rows = node.with_extension().ask(
+    let node = node.with_extension();
+    await_online(&node, GOES_ON_WITHIN)?;
+    let rows = node.ask(
         "SELECT s.status, s.reason, n.id, n.conninfo FROM mtm.status() s LEFT JOIN mtm.nodes() n ON n.is_self",
         &[],
     );
@@ -218,7 +222,7 @@ fn begin(
         drop_node(from, &left)?;
     }
     let step = Step::begin("making room for a new node");
-    await_online(from)?;
+    await_online(&from.node, ONLINE_WITHIN)?;
     let node = from.node.one("SELECT mtm.add_node(:'own')", &[("own", &notes.own)])?;
     step.end();
     println!("this will be node {node}, a copy of node {}", from.id);
@@ -263,11 +267,9 @@ fn drop_node(from: &Member, node: &str) -> Result<()> {
 }
 
 /// A busy node may be out for a moment while the members change. It says itself why, if that lasts.
-fn await_online(from: &Member) -> Result<()> {
+fn await_online(node: &Node, limit: Duration) -> Result<()> {
     let begun = Instant::now();
-    while begun.elapsed() < ONLINE_WITHIN
-        && from.node.one("SELECT status FROM mtm.status()", &[])? != "online"
-    {
+    while begun.elapsed() < limit && node.one("SELECT status FROM mtm.status()", &[])? != "online" {
         std::thread::sleep(LOOK);
     }
     Ok(())

@@ -5,7 +5,7 @@ use crate::api::members::refuse;
 use crate::api::require_preload;
 use crate::pg::conn::Rows;
 use crate::pg::{proc, shmem};
-use crate::{machine, report};
+use crate::{cluster, machine, report};
 use mtm_core::NodeSet;
 
 /// How long commits wait at most, in milliseconds: a few are enough, unless the machine is busy or who
@@ -65,12 +65,20 @@ fn taken(mut sessions: Sessions, patience_us: u64) -> Sessions {
     }
 }
 
-/// Members that have everything.
+/// Members that have everything. Waits for a generation that is beginning, as statements do.
 fn online() -> NodeSet {
-    let look = machine::look(|node| (node.serves(), node.membership().members_online()));
-    match look {
-        Some((true, online)) => online,
-        _ => refuse("this node is not online", &crate::cluster::status_reason(), ""),
+    let start = proc::now();
+    loop {
+        let look = machine::look(|node| (node.serves(), node.membership().members_online()));
+        if let Some((true, online)) = look {
+            return online;
+        }
+        let will_serve = cluster::state().is_some_and(|state| state.serves || state.moving);
+        if !will_serve || proc::now().since(start) > cluster::patience_us() {
+            refuse("this node is not online", &cluster::status_reason(), "");
+        }
+        proc::wait(None, Some(10_000));
+        proc::check_interrupts();
     }
 }
 

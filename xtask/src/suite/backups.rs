@@ -349,8 +349,7 @@ fn put_back(own: &Arena, site: &Site<'_>, steps: &[String]) -> Result<()> {
     let admin = one.connect_as(DATABASE, "mtm_admin")?;
     let refused = admin.refused("SELECT mtm.unconfigure_node()")?;
     // Commits that were under way are prepared, too.
-    let users: Vec<_> =
-        refused.detail.split(", ").filter(|gid| !gid.starts_with("MTM-1-")).collect();
+    let users: Vec<_> = refused.detail.split(", ").filter(|gid| !gid.starts_with("MTM-")).collect();
     ensure!(refused.state == "55006" && users == ["user-b"], "{refused}");
     admin.run("COMMIT PREPARED 'user-b'")?;
     site.run(one, alone)?;

@@ -172,6 +172,8 @@ fn rows_that_are_only_locked(a: &Arena) -> Result<()> {
     eve.run("CREATE TABLE mine (id int PRIMARY KEY)")?;
     eve.run("BEGIN; SELECT id FROM s WHERE id = 1 FOR KEY SHARE")?;
     other.run("UPDATE s SET note = 'x' WHERE id = 1")?;
+    // Until other nodes have committed that, the old row can be locked there.
+    a.expect("SELECT note FROM cn_locks.s", "x")?;
     let error = eve.refused("INSERT INTO mine VALUES (1); COMMIT")?;
     ensure!(error.state == "40001" && !format!("{error:?}").contains("hidden"), "{error:?}");
     Ok(())

@@ -292,6 +292,10 @@ fn an_invalid_index_keeps_nobody_out(a: &Arena) -> Result<()> {
                 1,
                 "SELECT indisready FROM pg_index WHERE indexrelid = to_regclass('c_out_v')",
             )?;
+            // Who has not begun yet would not notice the cancel in time.
+            let waits = "SELECT count(*) > 0 FROM pg_locks JOIN pg_stat_activity USING (pid)
+                 WHERE relation = 'c_out'::regclass AND wait_event = 'virtualxid'";
+            [2, 3].into_iter().try_for_each(|id| comes_true(a, id, waits))?;
             cancel.cancel()
         },
     );

@@ -399,7 +399,10 @@ fn a_worker_ends_before_its_task(a: &Arena) -> Result<()> {
     let unfinished = || looker.one("SELECT count(*) FROM mtm.unfinished() WHERE origin = 1");
     let all_finished =
         || until("nothing is left", GO_ON_WITHIN, || Ok((unfinished()? == "0").then_some(())));
-    for round in 0..3 {
+    let (mut round, mut met) = (0, 0);
+    while met < 3 {
+        round += 1;
+        ensure!(round <= 10, "only {met} workers ended with a task");
         worker(a, KIND)?;
         // Its client was answered before node 2 had committed it.
         all_finished()?;
@@ -408,7 +411,8 @@ fn a_worker_ends_before_its_task(a: &Arena) -> Result<()> {
         let refused = std::thread::scope(|scope| {
             let insert = "SET multimaster.commit_retries = 0;
                 INSERT INTO x_work SELECT g, repeat('x', 100) FROM generate_series(1, 999) g";
-            let client = scope.spawn(|| a.on(1)?.patience(GO_ON_WITHIN).refused(insert));
+            let client =
+                scope.spawn(|| anyhow::Ok(a.on(1)?.patience(GO_ON_WITHIN).run(insert).err()));
             let given = until("node 2 has been given the transaction", GO_ON_WITHIN, || {
                 Ok((client.is_finished() || unfinished()? != "0").then_some(()))
             });
@@ -418,8 +422,15 @@ fn a_worker_ends_before_its_task(a: &Arena) -> Result<()> {
             client.join().expect("no panic in a client")
         })
         .with_context(|| format!("round {round}"))?;
-        ensure!(refused.state == "40001", "{refused}");
         pids.into_iter().try_for_each(is_gone)?;
+        match refused {
+            Some(refused) => {
+                ensure!(refused.state == "40001", "{refused}");
+                met += 1;
+            }
+            // They had ended before the receiver chose one.
+            None => in_the_end(a, 1, "DELETE FROM x_work")?,
+        }
     }
     all_finished()?;
     in_the_end(a, 1, "INSERT INTO x_work VALUES (0, '')")?;
@@ -442,20 +453,13 @@ fn no_place_for_a_peer(a: &Arena) -> Result<()> {
         }
     };
     ensure!(error.contains("too many clients"), "after {} clients: {error}", taken.len());
-    until("a client has the place of node 1's connection", GO_ON_WITHIN, || {
+    until("clients have the place of node 1's connection, and node 3 is out", BACK_WITHIN, || {
         boss.run(&format!("SELECT pg_terminate_backend(pid) FROM {LINES}"))?;
         // Node 1 tries again after 200 ms.
-        for _ in 0..20 {
-            if let Ok(session) = admin(a, 3) {
-                taken.push(session);
-                break;
-            }
-        }
-        Ok((boss.one(&format!("SELECT count(*) FROM {LINES}"))? == "0").then_some(()))
-    })?;
-    until("node 3 is left out", GO_ON_WITHIN, || {
-        let members = a.cluster.node(1)?.connect_as(DATABASE, "mtm_admin")?;
-        Ok((members.one("SELECT gen_members FROM mtm.status()")? == "{1,2}").then_some(()))
+        taken.extend((0..20).filter_map(|_| admin(a, 3).ok()));
+        let is_out = admin(a, 1)?.one("SELECT gen_members FROM mtm.status()")? == "{1,2}";
+        let is_cut = boss.one(&format!("SELECT count(*) FROM {LINES}"))? == "0";
+        Ok((is_out && is_cut && admin(a, 3).is_err()).then_some(()))
     })?;
     for id in [1, 2] {
         in_the_end(a, id, "INSERT INTO x_refused DEFAULT VALUES")?;
@@ -623,6 +627,11 @@ fn cut_off_and_made_anew(a: &Arena) -> Result<()> {
     for id in [1, 2] {
         limit(id, &format!("ALTER SYSTEM SET multimaster.max_retained_wal = '{most}MB'"))?;
     }
+    let says = |words: &str| {
+        until(&format!("node 1 says: {words}"), GO_ON_WITHIN, || {
+            Ok((said_since(one, from, words)? > 0).then_some(()))
+        })
+    };
     let mut written = 0;
     until("node 3 is cut off", BACK_WITHIN, || {
         let insert = format!(
@@ -630,13 +639,15 @@ fn cut_off_and_made_anew(a: &Arena) -> Result<()> {
         );
         a.run(1, &insert)?;
         written += 4000;
-        // Some megabytes between two looks of the node, so that it sees what it is to warn about.
-        std::thread::sleep(Duration::from_millis(200));
+        // The node looks once a second, and says only the worst.
+        if kept(1).is_ok_and(|kept| kept * 100 >= most * 55) {
+            says("50 % of")?;
+        }
         let slots = |id| a.ask(id, "SELECT state FROM mtm.retained_wal WHERE id = 3");
         Ok((slots(1)? == "lost" && slots(2)? == "lost").then_some(()))
     })?;
     for words in ["node 3 is absent", "50 % of", "node 3 is cut off"] {
-        ensure!(said_since(one, from, words)? > 0, "node 1 did not say: {words}");
+        says(words)?;
     }
     let own = a.ask(1, "SELECT state FROM mtm.retained_wal WHERE id = 1")?;
     ensure!(own == "kept", "mtm_self: {own}");

@@ -251,10 +251,14 @@ fn origin_killed_in_commit(a: &Arena) -> Result<()> {
     let (report, settled) = under_load(a, &plan, |load| {
         load.goes_on(&[1], 200, GO_ON_WITHIN)?;
         let before = a.ask(2, "SELECT max(num) FROM mtm.generations")?;
-        a.cluster.node(1)?.kill()?;
-        let mut settled = 0.0_f64;
+        // Beside the kill, which waits until the system has taken note of each process' end.
+        let (killed, (two, three)) = Arena::both(
+            || a.cluster.node(1)?.kill(),
+            || Arena::both(|| settled_after(a, 2, &before), || settled_after(a, 3, &before)),
+        );
+        killed?;
+        let settled = two?.max(three?);
         for id in [2, 3] {
-            settled = settled.max(settled_after(a, id, &before)?);
             let session = a.cluster.node(id)?.connect().context("after the origin's death")?;
             session.run("SET lock_timeout = '5s'; UPDATE f_hot SET n = n WHERE true")?;
         }

@@ -134,7 +134,7 @@ fn none_is_lost_with_its_node(a: &Arena) -> Result<()> {
     grouped(a, || {
         rows(a, "gr_lost")?;
         let acknowledged: Vec<AtomicU64> = (0..CLIENTS).map(|_| AtomicU64::new(0)).collect();
-        let enough = || acknowledged.iter().map(|n| n.load(Ordering::SeqCst)).sum::<u64>() > 100;
+        let enough = || acknowledged[1..].iter().all(|n| n.load(Ordering::SeqCst) >= 10);
         all(|i| {
             if i == 0 {
                 let written =

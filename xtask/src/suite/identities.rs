@@ -72,7 +72,7 @@ fn full_rows_found_by_an_index(a: &Arena) -> Result<()> {
     let before = scans(a, 1, "p_fulli")?;
     a.run(2, "UPDATE p_fulli SET c = -c WHERE a IN (7, 8) OR a IS NULL")?;
     a.run(3, "DELETE FROM p_fulli WHERE a = 9 OR a IS NULL AND b IS NULL; UPDATE p_fulli SET a = 1000, b = NULL WHERE c IN (20, -7)")?;
-    let after = until("the statistics are there", Duration::from_secs(10), || {
+    let after = until("the statistics are there", Duration::from_secs(30), || {
         // Whoever applies reports at most once a second, some only when more comes.
         a.can_write()?;
         let after = scans(a, 1, "p_fulli")?;

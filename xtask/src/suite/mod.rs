@@ -272,6 +272,7 @@ const ALONE: &[&str] = &[
     "large_stream::small_ones_on_the_origin",
     "peers::one_takes_connections_and_does_not_answer",
     "peers::one_lets_in_and_does_not_answer",
+    "renewal::protected_from_now_on",
 ];
 
 /// Held by all running checks together, or by one alone.

@@ -108,6 +108,9 @@ fn joins_and_replaces(a: &Arena) -> Result<()> {
         all_online(&Arena::new(all.clone()))?;
         load.goes_on(&[1, 3], 50, GO_ON_WITHIN)?;
         let ended = Instant::now();
+        until("all can recover from the new nodes", GO_ON_WITHIN, || {
+            Arena::new(all.clone()).expect("SELECT cardinality(mtm.unread_nodes())", "0").map(Some)
+        })?;
         admin(&own, 1)?.run("SELECT mtm.drop_node(3)")?;
         all.nodes.retain(|node| node.id != 3);
         all_online(&Arena::new(all.clone()))?;

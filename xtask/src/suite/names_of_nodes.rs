@@ -42,7 +42,9 @@ fn drained_for_everybody(a: &Arena) -> Result<()> {
     let boss = admin(a, 3)?;
     let drain = || boss.one("SELECT mtm.drain(true)");
     let checked = || -> Result<()> {
-        let clients = drain()?;
+        let clients = until("only this client is left", WITHIN, || {
+            Ok(Some(drain()?).filter(|clients| clients == "1"))
+        })?;
         for name in NAMES {
             let refused = open(a, 3, "names_user", name)?.err().context(name)?;
             ensure!(
@@ -83,7 +85,8 @@ fn nothing_old_is_read(a: &Arena) -> Result<()> {
     others.iter().for_each(|node| node.freeze());
     let checked = || -> Result<()> {
         until("node 3 is alone", WITHIN, || {
-            Ok((admin(a, 3)?.one("SELECT status FROM mtm.status()")? != "online").then_some(()))
+            let refused = open(a, 3, "names_reader", "psql")?.err();
+            Ok(refused.filter(|error| error.state == "57P03"))
         })?;
         for (name, session) in sessions {
             let session = session??;

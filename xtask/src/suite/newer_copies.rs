@@ -72,6 +72,7 @@ fn back_up(a: &Arena, to: &Server) -> Result<()> {
     };
     copy(&full, None)?;
     a.run(2, "DELETE FROM nc_rows WHERE id = 7; UPDATE nc_rows SET filling = 'y' WHERE id = 8")?;
+    a.expect("SELECT count(*) FROM nc_rows", "4999")?;
     copy(&more, Some(&full))?;
     let table = a.on(3)?.one("SELECT pg_relation_filepath('nc_rows')")?;
     let (place, name) = table.rsplit_once('/').context("a table is in a directory")?;

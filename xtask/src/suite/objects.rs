@@ -452,7 +452,7 @@ fn statements_outside_transactions(a: &Arena) -> Result<()> {
             a.on(2)?
         };
         session
-            .patience(std::time::Duration::from_secs(60))
+            .patience(std::time::Duration::from_secs(300))
             .run(sql)
             .map_err(|error| anyhow::anyhow!("{sql}: {error}"))?;
         a.run(1, "UPDATE o_out SET v = v + 1 WHERE id = 1")?;

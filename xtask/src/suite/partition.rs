@@ -238,7 +238,7 @@ fn is_not_acknowledged(net: &Net, table: &str) -> Result<bool> {
         anyhow::Ok(answer.is_ok())
     })?;
     node.kill()?;
-    net.0.start(node)?;
+    until("the node starts", WITHIN, || net.0.start(node).map(Some))?;
     Ok(!acknowledged)
 }
 

@@ -191,8 +191,11 @@ fn minority_refuses(a: &Arena) -> Result<()> {
         }
         let login = a.cluster.node(3)?.connect().err().context("a client was let in")?;
         ensure!(login.state == "57P03", "at login: {login}");
-        let status = session.one("SELECT status FROM mtm.status()")?;
-        ensure!(status == "isolated", "node 3 says it is {status}");
+        until("node 3 knows that it is isolated", GO_ON_WITHIN, || {
+            let status = session.one("SELECT status FROM mtm.status()")?;
+            ensure!(status == "isolated", "node 3 says it is {status}");
+            Ok(Some(()))
+        })?;
         let admin = a.cluster.node(3)?.connect_as(DATABASE, "mtm_admin")?;
         ensure!(admin.one("SELECT count(*) FROM n_minority")? == "0", "not even mtm_admin reads");
         Ok(())

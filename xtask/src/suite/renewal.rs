@@ -48,7 +48,7 @@ fn protected_from_now_on(a: &Arena) -> Result<()> {
     let own = Arena::new(a.cluster.another("renewed", &[])?);
     own.run(1, "CREATE TABLE renewed(id int PRIMARY KEY)")?;
     own.cluster.each(offer_tls)?;
-    own.expect(OPEN, "6")?;
+    until("all connections are there", GO_ON_WITHIN, || own.expect(OPEN, "6").map(Some))?;
     let generation = own.same("SELECT gen_num FROM mtm.status()")?;
     let (report, (from, to)) = under_load(&own, &Plan::new("renewed", &[1, 2, 3]), |load| {
         load.goes_on(&[1, 2, 3], 50, GO_ON_WITHIN)?;

@@ -503,19 +503,38 @@ fn a_live_stream(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE st_live(id int PRIMARY KEY, v text)")?;
     let slot = Slot::new(a, 1, "live")?;
     let reader = slot.follow()?;
-    let mut gids = Vec::new();
-    for (n, node) in [1, 2, 1].into_iter().enumerate() {
-        let xid = write(a, node, &format!("INSERT INTO st_live VALUES ({n}, 'live-{n}')"))?;
-        shown(a, 1, "SELECT count(*) FROM st_live", &(n + 1).to_string())?;
-        gids.push((node, xid));
-    }
-    let large = "INSERT INTO st_live SELECT g, repeat('x', 100) FROM generate_series(10, 60000) g";
-    gids.push((1, write(a, 1, large)?));
     let name = |(node, xid): (usize, u64)| {
         let mut bytes = vec![u8::try_from(node).unwrap_or(0)];
         bytes.extend(xid.to_be_bytes());
         bytes
     };
+    // No commit waits for this reader: node 3 cannot vote until it has read the message with this letter.
+    let held = |sql: &str, letter: &[u8]| -> Result<u64> {
+        let (holder, session) = (super::failing::admin(a, 3)?, a.on(1)?);
+        holder.run("BEGIN; LOCK st_live IN SHARE MODE")?;
+        session.run(&format!("BEGIN; {sql}"))?;
+        let number = session.one("SELECT next_number FROM mtm.transaction_table()")?.parse()?;
+        let wanted = [letter, name((1, number)).as_slice()].concat();
+        let (committed, read) = Arena::both(
+            || session.run("COMMIT"),
+            || {
+                let read = until("it is sent", LIMIT, || Ok(find(&reader.bytes()?, &wanted)));
+                holder.run("ROLLBACK")?;
+                read
+            },
+        );
+        read?;
+        committed?;
+        Ok(number)
+    };
+    let mut gids = Vec::new();
+    for (n, node) in [1, 2, 1].into_iter().enumerate() {
+        let sql = format!("INSERT INTO st_live VALUES ({n}, 'live-{n}')");
+        gids.push((node, if node == 1 { held(&sql, b"T")? } else { write(a, node, &sql)? }));
+        shown(a, 1, "SELECT count(*) FROM st_live", &(n + 1).to_string())?;
+    }
+    let large = "INSERT INTO st_live SELECT g, repeat('x', 100) FROM generate_series(10, 60000) g";
+    gids.push((1, held(large, b"P")?));
     // A mark begins with its letter and the name.
     let mark = |who| [b"C", name(who).as_slice()].concat();
     until("all marks have come", LIMIT, || {

@@ -194,6 +194,8 @@ fn the_last_place_at_shutdown(a: &Arena) -> Result<()> {
     for n in 0..3 {
         a.run(1, &format!("INSERT INTO so_last VALUES ({n})"))?;
     }
+    // The client was told before node 3 had committed; a reader waits for that.
+    a.expect("SELECT count(*) FROM so_last", "3")?;
     std::thread::scope(|scope| {
         let stop = scope.spawn(|| node.stop());
         // Until the walsender ends the stream.

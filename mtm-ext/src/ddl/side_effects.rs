@@ -22,6 +22,8 @@ use std::ffi::c_char;
 #[pgrx::pg_guard]
 pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> bool {
     // SAFETY: the caller's promise.
+    unsafe { crate::rows::found_functions::check_reads((*desc).plannedstmt) };
+    // SAFETY: likewise.
     match unsafe { written(desc) } {
         Some(table) if watched::refuses() => {
             refuse(&format!("rows of table \"{}\"", sqlrun::relation_name(table)))

@@ -4,7 +4,8 @@
 //! say what the index has for them.
 
 use super::{function_rights, shared_caches};
-use crate::pg::parse::bytes;
+use crate::pg::parse::{bytes, elements};
+use crate::pg::rights::User;
 use crate::report;
 use core::cell::Cell;
 use pgrx::pg_sys::{self, Oid};
@@ -39,6 +40,31 @@ pub(crate) fn check(function: Oid, is_first: bool) {
     }
     if let Some(one) = function_rights::namesake(table_owner, is_foreign) {
         refuse(one.class, one.oid, "of another role may be found by a function of an index");
+    }
+}
+
+/// Before a query of a function runs. Policies and views may show the table's owner less than the role that such a
+/// function has in his place: an ERROR if it reads through one.
+///
+/// # Safety
+/// A plan that is about to run.
+pub(crate) unsafe fn check_reads(plan: *const pg_sys::PlannedStmt) {
+    if shared_caches::needy_owner().is_none() || User::current().role() != User::nobody().role() {
+        return;
+    }
+    // SAFETY: the caller's promise; the range table keeps views, too. Look-ups inside a transaction.
+    unsafe {
+        for entry in elements::<pg_sys::RangeTblEntry>((*plan).rtable) {
+            let relation = (*entry).relid;
+            if relation.to_u32() >= pg_sys::FirstNormalObjectId
+                && ((*entry).relkind as u8 == pg_sys::RELKIND_VIEW
+                    || pg_sys::check_enable_rls(relation, pg_sys::InvalidOid, true)
+                        == pg_sys::CheckEnableRlsResult::RLS_ENABLED.cast_signed())
+            {
+                let why = "may depend on the role, and is read by a function of an index";
+                refuse(pg_sys::RelationRelationId, relation, why);
+            }
+        }
     }
 }
 

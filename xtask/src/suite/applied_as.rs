@@ -14,6 +14,7 @@ checks!("applied_as":
     other_objects_in_the_way,
     namesakes_come_and_go,
     definers_without_a_path,
+    everybody_may_see_more_than_an_owner,
     functions_found_by_name,
     policies_hold_for_functions,
     functions_in_closed_schemas,
@@ -441,6 +442,32 @@ fn definers_without_a_path(a: &Arena) -> Result<()> {
     ensure!(refused.state == "42501" && refused.message.contains("ap_defines"), "{refused}");
     a.run(1, "ALTER FUNCTION ap_defines SET search_path = public")?;
     a.run(2, insert)?;
+    a.run(1, GONE).map(drop)
+}
+
+/// A function can pretend to need the whole path, and then is somebody whom policies and views do not name.
+fn everybody_may_see_more_than_an_owner(a: &Arena) -> Result<()> {
+    make_roles(a)?;
+    a.run(
+        1,
+        "SET ROLE ap_bob; CREATE TABLE ap_guarded(id int PRIMARY KEY); INSERT INTO ap_guarded VALUES (1);
+         ALTER TABLE ap_guarded ENABLE ROW LEVEL SECURITY; CREATE POLICY every ON ap_guarded USING (true);
+         CREATE POLICY but ON ap_guarded AS RESTRICTIVE TO ap_alice USING (false);
+         CREATE VIEW ap_shown AS SELECT WHERE current_user <> 'ap_alice';
+         GRANT SELECT ON ap_guarded, ap_shown TO PUBLIC;
+         SET ROLE ap_alice; CREATE FUNCTION ap_counts(what text) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$
+           DECLARE n int; BEGIN
+             IF current_setting('session_replication_role') = 'origin' THEN RETURN 1; END IF;
+             IF current_user = 'ap_alice' THEN RAISE undefined_function; END IF;
+             EXECUTE 'SELECT count(*) FROM ' || what INTO n; RAISE 'sees %', n; END $$;
+         CREATE TABLE ap_asks(what text PRIMARY KEY); CREATE INDEX ON ap_asks(ap_counts(what))",
+    )?;
+    for what in ["ap_guarded", "ap_shown"] {
+        let refused = a
+            .on(1)?
+            .refused(&format!("SET ROLE ap_alice; INSERT INTO ap_asks VALUES ('{what}')"))?;
+        ensure!(refused.state == "42501" && refused.message.contains(what), "{refused}");
+    }
     a.run(1, GONE).map(drop)
 }
 

@@ -422,8 +422,8 @@ fn others(owner: pg_sys::Oid) -> Vec<pg_sys::Oid> {
     let mut found = Vec::new();
     // SAFETY: inside a transaction; catalog look-ups.
     unsafe {
-        scan(pg_sys::AuthIdRelationId, |row| {
-            let role = (*row.cast::<pg_sys::FormData_pg_authid>()).oid;
+        catalog::scan(pg_sys::AuthIdRelationId, None, [], core::ptr::null_mut(), |row| {
+            let role = (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_authid>()).oid;
             // The server's own ones are nobody, and who belongs to them is in the list himself.
             if role.to_u32() >= pg_sys::FirstNormalObjectId {
                 found.push(role);
@@ -438,22 +438,6 @@ fn others(owner: pg_sys::Oid) -> Vec<pg_sys::Oid> {
         }
     }
     found
-}
-
-/// Whether a catalog has such a row, as it is now.
-///
-/// # Safety
-/// Inside a transaction; the catalog's rows are what `is_wanted` takes them for.
-unsafe fn scan(
-    catalog: pg_sys::Oid,
-    mut is_wanted: impl FnMut(*const core::ffi::c_void) -> bool,
-) -> bool {
-    // SAFETY: the caller's promise.
-    unsafe {
-        catalog::scan(catalog, None, [], core::ptr::null_mut(), |row| {
-            is_wanted(pg_sys::GETSTRUCT(row).cast_const().cast())
-        })
-    }
 }
 
 fn register() {

@@ -52,9 +52,7 @@ impl Namesake {
 
 /// Whether one of these roles has anything in a schema that a name can find. Inside a transaction.
 pub(super) fn has_objects_of(schema: Oid, roles: &[Oid]) -> bool {
-    let mut found = false;
-    each(|_, one| found |= one.schema == schema && roles.contains(&one.owner));
-    found
+    any(|_, one| one.schema == schema && roles.contains(&one.owner))
 }
 
 /// Those that these roles have in these schemas, which may come `before_catalog` on the path. Inside a transaction.
@@ -91,13 +89,17 @@ fn name(object: &Columns) -> Vec<u8> {
 }
 
 fn each(mut look: impl FnMut(Oid, &Columns)) {
-    for class in CATALOGS.map(Oid::from) {
-        // SAFETY: inside a transaction; rows of these catalogs begin so.
-        unsafe {
-            catalog::scan(class, None, [], core::ptr::null_mut(), |row| {
-                look(class, &*pg_sys::GETSTRUCT(row).cast());
-                false
-            });
-        }
-    }
+    any(|class, one| {
+        look(class, one);
+        false
+    });
+}
+
+fn any(mut is_wanted: impl FnMut(Oid, &Columns) -> bool) -> bool {
+    // SAFETY: inside a transaction; rows of these catalogs begin so.
+    CATALOGS.map(Oid::from).into_iter().any(|class| unsafe {
+        catalog::scan(class, None, [], core::ptr::null_mut(), |row| {
+            is_wanted(class, &*pg_sys::GETSTRUCT(row).cast())
+        })
+    })
 }

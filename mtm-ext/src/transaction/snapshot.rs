@@ -6,7 +6,7 @@
 //! orders snapshots by it stays in order.
 
 use super::statement_hooks;
-use crate::pg::parse::look_up;
+use crate::pg::parse::{look_up, written_relations};
 use crate::pg::{callbacks, shmem, sqlrun};
 use crate::rows::keys;
 use core::cell::Cell;
@@ -355,8 +355,7 @@ unsafe fn shares_its_snapshot(desc: *const pg_sys::QueryDesc) -> bool {
             return true;
         }
         if !plan.resultRelations.is_null() {
-            return statement_hooks::cells(plan.resultRelations)
-                .any(|place| calls_functions(table_at(plan, place.int_value as usize)));
+            return written_relations(plan).any(|table| calls_functions(table));
         }
         // All queries of a STABLE function have one snapshot; these neither write nor lock.
         let (text, clients) = ((*desc).sourceText, pg_sys::debug_query_string);

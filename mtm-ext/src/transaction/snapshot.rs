@@ -19,6 +19,23 @@ use pgrx::pg_sys::{self, NodeTag, TransactionId};
 /// Something reads with this snapshot: it stays what it is, also for functions that read with that of the
 /// query that calls them. A copy begins with 0, and the server uses the field in its own variables only.
 const USED: u64 = u64::MAX;
+/// The first query with this snapshot prepares its functions, and has not read yet.
+const BEGINS: u64 = USED - 1;
+/// The server's functions that read tables which no plan names, with the snapshot of their caller, or hand that on.
+const READERS: [u32; 12] = [
+    pg_sys::F_QUERY_TO_XML,
+    pg_sys::F_QUERY_TO_XML_AND_XMLSCHEMA,
+    pg_sys::F_TABLE_TO_XML,
+    pg_sys::F_TABLE_TO_XML_AND_XMLSCHEMA,
+    pg_sys::F_SCHEMA_TO_XML,
+    pg_sys::F_SCHEMA_TO_XML_AND_XMLSCHEMA,
+    pg_sys::F_DATABASE_TO_XML,
+    pg_sys::F_DATABASE_TO_XML_AND_XMLSCHEMA,
+    pg_sys::F_TS_STAT_TEXT,
+    pg_sys::F_TS_STAT_TEXT_TEXT,
+    pg_sys::F_TS_REWRITE_TSQUERY_TEXT,
+    pg_sys::F_PG_EXPORT_SNAPSHOT,
+];
 /// Any table.
 pub const ALL: u64 = u64::MAX;
 
@@ -64,15 +81,19 @@ pub fn tables(of: &[pg_sys::Oid]) -> u64 {
 unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
     // SAFETY: the server's arguments.
     unsafe {
-        if flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as c_int == 0 {
-            before_query(desc);
+        let is_first = flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as c_int == 0 && before_query(desc);
+        if is_first {
+            (*(*desc).snapshot).snapXactCompletionCount = BEGINS;
         }
         PREVIOUS.unwrap_or(server::standard_ExecutorStart)(desc, flags);
+        if is_first {
+            (*(*desc).snapshot).snapXactCompletionCount = USED;
+        }
     }
 }
 
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) {
+unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) -> bool {
     // SAFETY: a query that is about to begin.
     unsafe {
         // With another one to compare it is a new one, also in a transaction that keeps its first.
@@ -123,7 +144,7 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
 
 /// Before a function is called. One that a driver calls without a query may be the first thing in its
 /// transaction, and write.
-pub(crate) fn before_function() {
+pub(crate) fn before_function(function: pg_sys::Oid) {
     // SAFETY: variables of this process; the server holds the active snapshot.
     unsafe {
         if statement_hooks::keeps_its_snapshot()
@@ -131,25 +152,33 @@ pub(crate) fn before_function() {
             && pg_sys::ActiveSnapshotSet()
         {
             before(pg_sys::GetActiveSnapshot(), true, || Reach::ALL);
+        } else if READERS.contains(&function.to_u32())
+            && pg_sys::ActiveSnapshotSet()
+            && (*pg_sys::GetActiveSnapshot()).snapXactCompletionCount == BEGINS
+        {
+            bring_up_to_date(pg_sys::GetActiveSnapshot(), false, || Reach::ALL);
         }
     }
 }
 
+/// Returns whether the snapshot is for one statement, and nothing has used it before.
+///
 /// # Safety
 /// Something is about to read with this snapshot, which the server holds until then; `keeps` says that it is the
 /// only one of its transaction.
-unsafe fn before(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl FnOnce() -> Reach) {
+unsafe fn before(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl FnOnce() -> Reach) -> bool {
     // SAFETY: the caller's promise.
     unsafe {
         if snapshot.is_null()
             || (*snapshot).snapshot_type != pg_sys::SnapshotType::SNAPSHOT_MVCC
             || !(*snapshot).copied
-            || core::mem::replace(&mut (*snapshot).snapXactCompletionCount, USED) == USED
+            || core::mem::replace(&mut (*snapshot).snapXactCompletionCount, USED) >= BEGINS
         {
-            return;
+            return false;
         }
         if !keeps {
-            return bring_up_to_date(snapshot, false, rows);
+            bring_up_to_date(snapshot, false, rows);
+            return true;
         }
         // A subscriber copies tables with the snapshot of its slot: what comes later it gets from there.
         if SETTLED.get() != statement_hooks::transaction() && !pg_sys::am_walsender {
@@ -157,6 +186,7 @@ unsafe fn before(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl FnOnce() ->
             // Not before: a wait that is cancelled within a savepoint has settled nothing.
             SETTLED.set(statement_hooks::transaction());
         }
+        false
     }
 }
 

@@ -21,6 +21,8 @@ checks!("fresh_reads":
     serializable_transactions,
     tables_copied_out,
     stable_functions,
+    queries_given_as_text,
+    locks_without_waiting,
     cursors,
     explained_queries,
     tables_from_queries,
@@ -143,6 +145,29 @@ fn stable_functions(a: &Arena) -> Result<()> {
         let function = ["fr_sql()", "fr_plpgsql()"][v as usize % 2];
         Ok(on.one(&format!("SELECT {function}"))?)
     })
+}
+
+fn queries_given_as_text(a: &Arena) -> Result<()> {
+    let words = "SELECT word FROM ts_stat('SELECT v::text::tsvector FROM fr_words')";
+    fresh(a, "fr_words", |on, _| Ok(on.one(words)?))?;
+    fresh(a, "fr_xml", |on, v| {
+        let call = ["query_to_xml('TABLE fr_xml'", "table_to_xml('fr_xml'"][v as usize % 2];
+        Ok(on.one(&format!("SELECT substring({call}, true, true, '')::text, '<v>(.*)</v>')"))?)
+    })
+}
+
+/// What is acknowledged has no locks any more.
+fn locks_without_waiting(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE fr_nowait(id int PRIMARY KEY) WITH (autovacuum_enabled = off)")?;
+    let (writer, locker) = (a.on(1)?, a.on(2)?);
+    // Without the way to other nodes it comes sooner.
+    locker.run("SET multimaster.row_locks = off")?;
+    for id in 0..4 * ROUNDS {
+        locker.run("BEGIN")?;
+        writer.run(&format!("INSERT INTO fr_nowait VALUES ({id})"))?;
+        locker.run("LOCK fr_nowait NOWAIT; COMMIT")?;
+    }
+    Ok(())
 }
 
 fn cursors(a: &Arena) -> Result<()> {

@@ -30,6 +30,7 @@ use crate::pg::{lockwait, proc, session, shmem, timeouts};
 use core::cell::RefCell;
 use mtm_core::{Instant, NodeId};
 use mtm_node::protocol::Protocol;
+use mtm_node::reach::Reach;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 use pgrx::{PgSqlErrorCode, ereport};
 use sessions::Sessions;
@@ -66,9 +67,14 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
     if lock.is_none() && unsafe { pg_sys::XactReadOnly } {
         return;
     }
+    let nowait = lock.is_some_and(|lock| lock.nowait);
+    if nowait && !tables.all.is_empty() {
+        // A commit that is acknowledged elsewhere may still have its locks here.
+        let all = tables.all.iter().fold(0, |all, table| all | Reach::table(table.oid.to_u32()));
+        (callbacks().await_promised)(Reach::of_tables(all), &mut || ());
+    }
     // What is done CONCURRENTLY takes its locks on each node itself.
     if locker::is_on() && !tables.are_beside_writers {
-        let nowait = lock.is_some_and(|lock| lock.nowait);
         return locker::lock(tables.all, if nowait { Policy::Ask } else { Policy::Wait });
     }
     // Writers of other nodes wait for this transaction already where it has such a lock.

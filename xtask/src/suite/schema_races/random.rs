@@ -190,8 +190,7 @@ pub(super) fn compare(a: &Arena) -> Result<()> {
     let nodes = a.ids().into_iter().map(ask).collect::<Result<Vec<_>>>()?;
     let differing: Vec<_> = definitions::differing(&nodes).into_keys().collect();
     ensure!(differing.is_empty(), "not the same on all nodes: {}", differing.join(", "));
-    // So query_to_xml() waits for rows that were just committed elsewhere.
-    a.same(&format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {STATE}")).map(drop)
+    a.same(STATE).map(drop)
 }
 
 fn pairs() -> Result<std::ops::RangeInclusive<u64>> {

@@ -161,6 +161,9 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
            CONSTRAINT reads CHECK (query_to_xml('SELECT 1', true, true, '') IS NOT NULL));
          CREATE FUNCTION code.differ(int, int) RETURNS bool RETURN witness();
          CREATE OPERATOR code.!== (leftarg = int, rightarg = int, function = code.differ);
+         CREATE EXTENSION hstore SCHEMA code; CREATE TYPE code.pair AS (x int);
+         CREATE TABLE code.rebound(a text) PARTITION BY LIST ((a || code.hstore('(1)'::code.pair)::text));
+         CREATE FUNCTION code.hstore(code.pair) RETURNS bool IMMUTABLE RETURN witness();
          CREATE INDEX partial ON code.t(id) WHERE witness();
          CREATE TRIGGER always BEFORE INSERT ON code.t FOR EACH ROW EXECUTE FUNCTION fires();
          ALTER TABLE code.t ENABLE ALWAYS TRIGGER always";
@@ -168,7 +171,7 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
     let mut named = vec!["asks", "calls on", "reads on", "t.given", "t.made", "code.partial"];
     let applies_as_superuser = crate::host::major() < 16;
     named.extend(applies_as_superuser.then_some("always on"));
-    named.extend(["code.!==", "--trust-owners"]);
+    named.extend(["code.!==", "code.hstore(code.pair)", "--trust-owners"]);
     let said = old.moves(&new, &[], false, &named)?;
     ensure!(!said.contains("ctl_plain"), "{said}");
     old.moves(&new, &["--check", "--trust-owners"], true, &[])?;

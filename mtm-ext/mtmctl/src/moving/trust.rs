@@ -14,6 +14,7 @@ const APPLIES_AS_OWNER: u32 = 16;
 /// can do more than compute: `query_to_xml` runs any query. `pg_depend` does not know the server's own functions,
 /// so they are read from the stored expressions. Triggers count where they fire when rows are applied.
 /// Operators count wherever they are: the planner puts one in the place of its negator or commutator.
+/// So do overloads of a function that is called: the dump has its name, and the new side chooses anew.
 const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE NOT rolsuper), \
      refreshed(view) AS (SELECT oid FROM pg_class WHERE relkind = 'm' AND relowner NOT IN (TABLE ordinary) \
        UNION SELECT c.oid FROM refreshed JOIN pg_rewrite AS r ON r.ev_class = view \
@@ -43,7 +44,10 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
      SELECT DISTINCT translate(format('%s %s calls %s, as role %s has written', o.type, o.identity, p.oid::regprocedure, \
        (CASE WHEN p.proowner IN (TABLE ordinary) THEN p.proowner ELSE code.owner END)::regrole), E'\\n\\r', '  ') \
      FROM code CROSS JOIN regexp_matches(code.tree, ':(?:funcid|opfuncid|aggfnoid|winfnoid) ([0-9]+)', 'g') AS m(found) \
-       JOIN pg_proc AS p ON p.oid::text = m.found[1] CROSS JOIN pg_identify_object(code.class, code.object, 0) AS o \
+       JOIN pg_proc AS named ON named.oid::text = m.found[1] \
+       JOIN pg_proc AS p ON (p.proname, p.pronamespace) = (named.proname, named.pronamespace) \
+         AND (p.oid = named.oid OR p.proowner IN (TABLE ordinary)) \
+       CROSS JOIN pg_identify_object(code.class, code.object, 0) AS o \
      WHERE p.proowner IN (TABLE ordinary) OR code.owner IN (TABLE ordinary) AND NOT (p.provolatile = 'i' \
        OR p.provolatile = 's' AND p.oid < 16384 AND p.proname !~ '_to_xml|^current_setting$|^pg_' \
        OR p.proname ~ '^(nextval|random|clock_timestamp|gen_random_uuid|uuid.*)$') ORDER BY 1";

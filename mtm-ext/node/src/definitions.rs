@@ -5,6 +5,8 @@
 //! texts of what is not the same everywhere. It reads catalogs only, and needs neither the extension nor a
 //! certain release of it.
 
+mod anew;
+mod columns;
 mod enums;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,7 +131,7 @@ const WITH_CODE: [&str; 9] = [
     "NOT NULL of ",
     "attribute ",
     "publication relation ",
-    "grant to ",
+    "grant ",
 ];
 
 /// Where SQL has no statement, and the query knows no better.
@@ -157,7 +159,7 @@ fn repair(object: &str, found: Option<&Definition>, expected: Option<&Definition
         (None, expected) => expected.and_then(|expected| expected.make.clone()),
         (Some(surplus), None) => surplus.unmake.clone(),
         (Some(found), Some(expected)) => {
-            let change = expected.change.clone();
+            let change = anew::change(object, found, expected).or_else(|| expected.change.clone());
             let change = change.or_else(|| enums::change(object, &found.text, &expected.text));
             let needs_look = found.change.as_deref().is_some_and(is_advice);
             change.map(|change| match needs_look && !is_advice(&change) {
@@ -242,14 +244,17 @@ const OWNERS: &str = "SELECT o.part_of, o.relation, o.definition FROM d AS o \
 const OWNER: &str = r#"SELECT o.definition, substring(o.part_of FROM '^[a-z ]+ ((?:"[^"]*")+|[^". (]+)[.]')
      FROM owners AS o WHERE CASE WHEN d.relation IS NULL THEN o.part_of IN (d.object, d.part_of)
      ELSE o.relation = d.relation END LIMIT 1"#;
+/// What somebody else has granted only he can grant or revoke.
+const GRANTOR: &str = r#"substring(d.object FROM '^grant by ((?:"[^"]*")+|[^" ]+) ')"#;
 
 /// Asks for the texts of these objects, for [`definitions`].
 #[must_use]
 pub fn texts(objects: &Differing) -> String {
     format!(
         "WITH d AS MATERIALIZED (\n{ALL}), owners AS MATERIALIZED ({OWNERS}) \
-         SELECT d.object, d.relation, d.definition, d.make, d.change, d.unmake, o.* \
-         FROM d LEFT JOIN LATERAL ({OWNER}) AS o ON true \
+         SELECT d.object, d.relation, d.definition, d.make, d.change, d.unmake, \
+         coalesce({GRANTOR}, o.name), o.schema \
+         FROM d LEFT JOIN LATERAL ({OWNER}) AS o(name, schema) ON true \
          WHERE d.object COLLATE \"C\" = ANY ({})",
         array(objects.keys())
     )
@@ -344,6 +349,7 @@ pub fn findings<'a>(
             });
         }
     }
+    columns::rename(&mut found);
     found
 }
 
@@ -383,7 +389,7 @@ mod tests {
     fn who_is_wrong_is_told_how_to_mend_it() {
         let node = |text: &str| match text {
             "" => BTreeMap::new(),
-            _ => definitions(vec![row(["index i", "t", text, "make", "change", "unmake"])]),
+            _ => definitions(vec![row(["policy p", "t", text, "make", "change", "unmake"])]),
         };
         let found = |texts: &[&str]| {
             let nodes: Vec<_> = texts.iter().map(|text| node(text)).collect();

@@ -6,7 +6,7 @@
 --   relation    the table or view that it is about
 --   definition  how it is defined, with names in place of OIDs; NULL while the server is still making it
 --   make        a statement that makes it where it is missing
---   change      one that makes it like this where it is there and differs
+--   change      one that makes it like this where it is there and differs, unless `definitions/anew.rs` knows better
 --   unmake      one that removes it
 --
 -- What a statement of its own changes has a row of its own, so that the statement need not know what it replaces. One
@@ -88,7 +88,7 @@ WITH parts AS (
            s.alters AS alters_table, s.alters_only || 'ALTER ' || a.name || ' ' AS alters
       FROM tables AS s JOIN attributes AS a ON a.attrelid = s.oid
 ), sequences AS (
-    SELECT s.object, s.name, s.relowner, q.seqtypid, d.deptype, d.refobjid, d.refobjsubid,
+    SELECT s.object, s.name, s.relname, s.relowner, q.seqtypid, d.deptype, d.refobjid, d.refobjsubid,
            (SELECT format('%s.%I', a.attrelid::regclass, a.attname) FROM pg_attribute AS a
              WHERE a.attrelid = d.refobjid AND a.attnum = d.refobjsubid) AS of_column,
            concat('START WITH ', q.seqstart, ' INCREMENT BY ', q.seqincrement, ' MINVALUE ', q.seqmin, ' MAXVALUE ', q.seqmax,
@@ -347,6 +347,9 @@ WITH parts AS (
       FROM shown AS s JOIN pg_statistic_ext AS e ON e.stxrelid = s.oid
      UNION ALL
     SELECT o.object, NULL, o.word, o.name, '', o.owner, o.acl, o.kind, true FROM others AS o WHERE o.owner IS NOT NULL
+     UNION ALL
+    SELECT 'this database', NULL, 'DATABASE ', quote_ident(b.datname), '', b.datdba, b.datacl, 'd', true
+      FROM pg_database AS b WHERE b.datname = current_database()
 ), rights AS (
     SELECT o.object, o.relation, CASE o.word WHEN 'SERVER ' THEN 'FOREIGN SERVER ' ELSE o.word END || o.name AS target,
            o.of_column,
@@ -355,13 +358,11 @@ WITH parts AS (
            CASE WHEN a.grantee = 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(a.grantee)) END AS grantee,
            string_agg(i.item, ', ' ORDER BY i.item COLLATE "C") FILTER (WHERE NOT a.is_grantable) AS plain,
            string_agg(i.item, ', ' ORDER BY i.item COLLATE "C") FILTER (WHERE a.is_grantable) AS grantable,
-           bool_and(a.grantor = o.owner) AS is_certain
+           quote_ident(pg_get_userbyid(nullif(a.grantor, o.owner))) AS grantor
       FROM owned AS o
      CROSS JOIN LATERAL aclexplode(coalesce(o.acl, acldefault(o.kind, o.owner))) AS a
-     CROSS JOIN LATERAL (
-         SELECT a.privilege_type || o.of_column || CASE WHEN a.grantor = o.owner THEN ''
-             ELSE ' GRANTED BY ' || quote_ident(pg_get_userbyid(a.grantor)) END) AS i(item)
-     GROUP BY o.object, o.relation, o.word, o.name, o.of_column, o.owner, a.grantee
+     CROSS JOIN LATERAL (SELECT a.privilege_type || o.of_column) AS i(item)
+     GROUP BY o.object, o.relation, o.word, o.name, o.of_column, o.owner, a.grantee, a.grantor
 ), users_checks AS (
     -- Those that need functions, operators or types of users.
     SELECT k.oid FROM pg_constraint AS k JOIN pg_depend AS d ON d.classid = 'pg_constraint'::regclass AND d.objid = k.oid
@@ -410,11 +411,16 @@ WITH parts AS (
      UNION ALL
     -- Those of foreign keys have an OID in their names.
     SELECT 'state of internal triggers', s.object, s.name, string_agg(d.def, ', ' ORDER BY d.def COLLATE "C"),
-           '-- They are switched off on the other node. Switch them on there, or give the same statement here.',
+           'DO ' || quote_literal(format(
+               'BEGIN EXECUTE (SELECT %L || string_agg(coalesce(%L::jsonb ->> (g.tgfoid || '' '' || k.conname), ''ENABLE'') '
+               '|| '' TRIGGER '' || quote_ident(g.tgname), '', '') FROM pg_trigger AS g JOIN pg_constraint AS k '
+               'ON k.oid = g.tgconstraint WHERE g.tgisinternal AND g.tgrelid = %L::regclass); END',
+               s.alters_only, jsonb_object_agg(concat(g.tgfoid, ' ', k.conname), e.state), s.name)),
            s.alters_only || string_agg('ENABLE TRIGGER ' || quote_ident(g.tgname), ', ')
-      FROM tables AS s JOIN pg_trigger AS g ON g.tgrelid = s.oid
-     CROSS JOIN LATERAL concat(g.tgfoid::regproc, CASE g.tgenabled WHEN 'D' THEN ' DISABLE' WHEN 'R' THEN ' ENABLE REPLICA'
-                                                                   ELSE ' ENABLE ALWAYS' END) AS d(def)
+      FROM tables AS s JOIN pg_trigger AS g ON g.tgrelid = s.oid LEFT JOIN pg_constraint AS k ON k.oid = g.tgconstraint
+     CROSS JOIN LATERAL (
+         SELECT CASE g.tgenabled WHEN 'D' THEN 'DISABLE' WHEN 'R' THEN 'ENABLE REPLICA' ELSE 'ENABLE ALWAYS' END) AS e(state)
+     CROSS JOIN LATERAL concat(g.tgfoid::regproc, ' ', e.state) AS d(def)
      WHERE g.tgenabled <> 'O' AND g.tgisinternal
      GROUP BY s.object, s.name, s.alters_only
      UNION ALL
@@ -435,6 +441,26 @@ WITH parts AS (
          ('compression', 'SET COMPRESSION ', CASE c.attcompression WHEN 'p' THEN 'pglz' WHEN 'l' THEN 'lz4' END, 'DEFAULT'),
          ('statistics target', 'SET STATISTICS ', nullif(c.attstattarget, -1)::text, '-1')) AS v(what, sets, def, usual)
      WHERE v.def IS NOT NULL AND (c.attstorage <> c.typstorage OR c.attcompression <> '' OR c.attstattarget >= 0)
+     UNION ALL
+    SELECT v.what, 'index ' || i.name, s.name, v.def, v.sets, v.resets
+      FROM shown AS s JOIN pg_index AS x ON x.indrelid = s.oid JOIN pg_class AS c ON c.oid = x.indexrelid
+      LEFT JOIN pg_inherits AS h ON h.inhrelid = c.oid
+     CROSS JOIN LATERAL format('%I.%I', s.nspname, c.relname) AS i(name)
+     CROSS JOIN LATERAL (VALUES
+         ('place', 'UNDER ' || h.inhparent::regclass::text, format('ALTER INDEX %s ATTACH PARTITION %s', h.inhparent::regclass, i.name),
+          '-- No statement detaches an index. If this stays, drop the index of the parent there and compare again.'),
+         ('state', CASE WHEN c.relkind = 'I' AND NOT x.indisvalid THEN 'INVALID' END,
+          '-- It follows the indexes of the partitions.', '-- It follows the indexes of the partitions.')) AS v(what, def, sets, resets)
+     WHERE (s.relispartition OR s.relkind = 'p') AND v.def IS NOT NULL
+     UNION ALL
+    SELECT 'properties', t.object, NULL, d.def, format('ALTER TYPE %s SET (%s)', t.name, d.def), '-- They go with the type.'
+      FROM types AS t
+     CROSS JOIN LATERAL (
+         SELECT concat(string_agg(concat(f.name, ' = ', coalesce(nullif(f.oid::oid, 0)::regproc::text, 'NONE'), ', '), '' ORDER BY f.name),
+                       'STORAGE = ', CASE t.typstorage WHEN 'p' THEN 'PLAIN' WHEN 'e' THEN 'EXTERNAL' WHEN 'm' THEN 'MAIN' ELSE 'EXTENDED' END)
+           FROM (VALUES ('RECEIVE', t.typreceive), ('SEND', t.typsend), ('TYPMOD_IN', t.typmodin), ('TYPMOD_OUT', t.typmodout),
+                        ('ANALYZE', t.typanalyze), ('SUBSCRIPT', t.typsubscript)) AS f(name, oid)) AS d(def)
+     WHERE t.typtype = 'b'
      UNION ALL
     SELECT 'contents', s.object, s.name, 'WITH NO DATA', w.loses || 'REFRESH MATERIALIZED VIEW ' || s.name || ' WITH NO DATA',
            'REFRESH MATERIALIZED VIEW ' || s.name
@@ -557,7 +583,7 @@ SELECT 'identity of ' || c.object, c.object, c.relation, d.def || ' AS IDENTITY'
  UNION ALL
 SELECT g.what || ' of ' || g.whole, g.whole, g.relation, g.definition, g.sets,
        -- A partition is detached before it gets other limits.
-       CASE WHEN g.what LIKE 'parent %' THEN g.resets || '; ' || g.sets ELSE g.sets END, g.resets
+       CASE WHEN g.what LIKE 'parent %' THEN g.resets || '; ' || regexp_replace(g.sets, '^--[^:]*: ', '') ELSE g.sets END, g.resets
   FROM settings AS g
 
  UNION ALL
@@ -613,7 +639,10 @@ SELECT 'default of column ' || s.name || '.' || quote_ident(a.attname),
  WHERE a.attgenerated = ''
 
  UNION ALL
-SELECT s.object, NULL, s.name, concat_ws(' ', 'WITH (' || array_to_string(s.reloptions, ', ') || ')', v.def), m.make,
+SELECT s.object, NULL, s.name,
+       concat(concat_ws(' ', 'WITH (' || array_to_string(s.reloptions, ', ') || ')', v.def), chr(10), '-- ',
+              (SELECT translate(string_agg(concat(a.name, ' ', a.type, a.collates), ', ' ORDER BY a.attnum), chr(10) || chr(13), '  ')
+                 FROM attributes AS a WHERE a.attrelid = s.oid)), m.make,
        CASE s.relkind WHEN 'v' THEN 'CREATE OR REPLACE VIEW ' || v.text ELSE m.unmake || '; ' || m.make END, m.unmake
   FROM shown AS s CROSS JOIN warnings AS w
  CROSS JOIN LATERAL (SELECT rtrim(pg_get_viewdef(s.oid), ';') AS def OFFSET 0) AS g
@@ -631,10 +660,14 @@ SELECT s.object, NULL, s.name, concat_ws(' ', 'WITH (' || array_to_string(s.relo
  UNION ALL
 -- As on one server: on a node `definitions.rs` adds what gives it its share of the values.
 SELECT q.object, CASE q.deptype WHEN 'i' THEN 'identity of column ' || q.of_column END, NULL, d.def,
-       CASE WHEN q.deptype = 'i' THEN '-- It comes with the identity of its column, or has another name there: rename it.'
+       CASE WHEN q.deptype = 'i' THEN
+                -- Where its column has an identity, it has another name.
+                (SELECT 'DO ' || quote_literal(format('BEGIN EXECUTE ''ALTER SEQUENCE '' || pg_get_serial_sequence(%L, %L) || %L; END',
+                                                      a.attrelid::regclass, a.attname, ' RENAME TO ' || quote_ident(q.relname)))
+                   FROM pg_attribute AS a WHERE a.attrelid = q.refobjid AND a.attnum = q.refobjsubid)
             ELSE format('CREATE SEQUENCE %s %s; ALTER SEQUENCE %1$s OWNER TO %3$I', q.name, d.def, pg_get_userbyid(q.relowner)) END,
        format('ALTER SEQUENCE %s %s', q.name, d.def),
-       CASE WHEN q.deptype = 'i' THEN '-- It goes with the identity of its column, or has another name there: rename it.'
+       CASE WHEN q.deptype = 'i' THEN '-- It goes with the identity of its column, or gets the name of the one that is missing.'
             ELSE 'DROP SEQUENCE ' || q.name END
   FROM sequences AS q CROSS JOIN LATERAL concat('AS ', q.seqtypid::regtype, ' ', q.parameters) AS d(def)
 
@@ -645,17 +678,21 @@ SELECT 'index ' || i.name,
        s.name,
        CASE WHEN x.indisvalid OR c.relkind = 'I'
                  OR NOT EXISTS (SELECT FROM pg_stat_progress_create_index AS b WHERE b.relid = x.indrelid) THEN
-           concat(i.def, CASE WHEN NOT x.indisvalid THEN ' INVALID' END,
-                  (SELECT ' UNDER ' || h.inhparent::regclass::text FROM pg_inherits AS h WHERE h.inhrelid = c.oid)) END,
-       CASE WHEN i.is_alone THEN i.def END,
-       CASE WHEN i.is_alone THEN 'DROP INDEX ' || i.name || '; ' || i.def END,
-       CASE WHEN i.is_alone THEN 'DROP INDEX ' || i.name END
+           concat(i.def, CASE WHEN NOT x.indisvalid AND c.relkind = 'i' THEN ' INVALID' END) END,
+       coalesce(i.follows, i.def),
+       -- For one that cannot be made anew. All else of it is said by its constraint or its parent, with which it may go.
+       CASE c.relkind WHEN 'i' THEN
+           concat('ALTER INDEX IF EXISTS ', i.name, ' RESET (fillfactor, deduplicate_items, buffering, fastupdate, '
+                  'gin_pending_list_limit, pages_per_range, autosummarize)',
+                  (SELECT ', SET (' || string_agg(format('%I = %L', o.option_name, o.option_value), ', ') || ')'
+                     FROM pg_options_to_table(c.reloptions) AS o)) END,
+       coalesce(i.follows, CASE WHEN c.relispartition THEN '-- It goes with the index of the parent.' END, 'DROP INDEX ' || i.name)
   FROM shown AS s JOIN pg_index AS x ON x.indrelid = s.oid JOIN pg_class AS c ON c.oid = x.indexrelid
   LEFT JOIN pg_constraint AS k
     ON k.conindid = x.indexrelid AND k.conrelid = x.indrelid AND k.contype IN ('p', 'u', 'x')
  CROSS JOIN LATERAL (
      SELECT format('%I.%I', s.nspname, c.relname) AS name, pg_get_indexdef(x.indexrelid) AS def,
-            k.oid IS NULL AND c.relkind = 'i' AND NOT c.relispartition AS is_alone OFFSET 0) AS i
+            CASE WHEN k.oid IS NOT NULL THEN '-- It follows its constraint.' END AS follows OFFSET 0) AS i
 
  UNION ALL
 SELECT format('constraint %I on %s', k.conname, k.name), k.object, k.of_table, d.def,
@@ -764,12 +801,16 @@ SELECT t.object, NULL, NULL, d.def, m.make,
            WHEN 'e' THEN
                (SELECT '-- Rows are partitioned by the numbers of its values, which no statement sets: replace the node.'
                   FROM pg_partitioned_table AS p JOIN pg_attribute AS a ON a.attrelid = p.partrelid
-                 WHERE p.partstrat = 'h' AND a.atttypid = t.oid LIMIT 1)
+                 WHERE p.partstrat = 'h' AND a.atttypid = t.oid AND p.partattrs::int2[] && ARRAY[0::int2, a.attnum] LIMIT 1)
            WHEN 'c' THEN '-- No statement changes the order of attributes. If this stays when they are repaired, drop the type '
                          'there and compare again.'
-           ELSE 'DROP TYPE ' || t.name || '; ' || m.make END,
-       'DROP TYPE ' || t.name
-  FROM types AS t LEFT JOIN pg_type AS b ON b.oid = t.typbasetype
+           WHEN 'b' THEN u.unmake
+           ELSE u.unmake || '; ' || m.make END,
+       u.unmake
+  FROM types AS t LEFT JOIN pg_type AS b ON b.oid = t.typbasetype CROSS JOIN warnings AS w
+ -- A base type and its functions need each other.
+ CROSS JOIN LATERAL (
+     SELECT CASE t.typtype WHEN 'b' THEN w.loses || 'DROP TYPE ' || t.name || ' CASCADE' ELSE 'DROP TYPE ' || t.name END) AS u(unmake)
  CROSS JOIN LATERAL (
      SELECT CASE t.typtype
          WHEN 'e' THEN
@@ -789,7 +830,13 @@ SELECT t.object, NULL, NULL, d.def, m.make,
                             CASE WHEN g.rngsubdiff <> 0 THEN ', SUBTYPE_DIFF = ' || g.rngsubdiff::text END,
                             ', MULTIRANGE_TYPE_NAME = ', g.rngmultitypid::regtype, ')')
                 FROM pg_range AS g WHERE g.rngtypid = t.oid)
-         ELSE concat_ws(' ', t.typinput, t.typoutput, t.typlen, t.typbyval, t.typalign, t.typstorage, t.typcategory) END
+         ELSE concat('INPUT = ', t.typinput, ', OUTPUT = ', t.typoutput, ', INTERNALLENGTH = ', t.typlen,
+                     CASE WHEN t.typbyval THEN ', PASSEDBYVALUE' END, ', ALIGNMENT = ',
+                     CASE t.typalign WHEN 'c' THEN 'char' WHEN 's' THEN 'int2' WHEN 'i' THEN 'int4' ELSE 'double' END,
+                     format(', CATEGORY = %L, DELIMITER = %L', t.typcategory, t.typdelim),
+                     CASE WHEN t.typispreferred THEN ', PREFERRED' END, CASE WHEN t.typcollation <> 0 THEN ', COLLATABLE' END,
+                     ', DEFAULT = ' || quote_literal(t.typdefault),
+                     ', ELEMENT = ' || nullif(t.typelem, 0)::regtype::text || ', SUBSCRIPT = ' || t.typsubscript::text) END
          AS def OFFSET 0) AS d
  CROSS JOIN LATERAL (
      SELECT CASE t.typtype
@@ -798,7 +845,7 @@ SELECT t.object, NULL, NULL, d.def, m.make,
                     (SELECT string_agg(concat(a.name, ' ', a.type, a.collates), ', ' ORDER BY a.attnum) FROM attributes AS a
                       WHERE a.attrelid = t.typrelid))
          WHEN 'd' THEN format('CREATE DOMAIN %s %s', t.name, d.def)
-         WHEN 'b' THEN NULL
+         WHEN 'b' THEN format('CREATE TYPE %s (%s)', t.name, d.def)
          ELSE format('CREATE TYPE %s %s', t.name, d.def) END
          || format('; ALTER TYPE %s OWNER TO %I', t.name, pg_get_userbyid(t.typowner))) AS m(make)
 
@@ -830,11 +877,9 @@ SELECT 'owner of ' || o.object, o.object, o.relation, quote_ident(pg_get_userbyi
   FROM owned AS o WHERE o.has_owner
 
  UNION ALL
--- What others than the owner have granted only they can grant again.
-SELECT format('grant to %s on %s', p.who, p.object), p.object, p.relation, d.def,
-       CASE WHEN p.is_certain THEN d.make END,
-       CASE WHEN p.is_certain THEN d.unmake || '; ' || d.make END,
-       CASE WHEN p.is_certain THEN d.unmake END
+-- What the grantee has passed on goes with his right, and is found by the next comparison.
+SELECT format('grant%s to %s on %s', ' by ' || p.grantor, p.who, p.object), p.object, p.relation, d.def, d.make,
+       d.unmake || ' CASCADE; ' || d.make, concat(d.unmake, CASE WHEN p.grantable IS NOT NULL THEN ' CASCADE' END)
   FROM rights AS p
  CROSS JOIN LATERAL (
      SELECT concat_ws(', ', p.plain, p.grantable || ' WITH GRANT OPTION') AS def,
@@ -879,14 +924,17 @@ SELECT 'comment on ' || i.type || ' ' || i.identity, i.type || ' ' || i.identity
   FROM pg_description AS c
  CROSS JOIN LATERAL pg_identify_object(c.classoid, c.objoid, c.objsubid) AS i
  CROSS JOIN LATERAL (
-     SELECT 'COMMENT ON ' || k.word || ' ' || i.identity || ' IS ' || quote_literal(c.description) AS make,
-            'COMMENT ON ' || k.word || ' ' || i.identity || ' IS NULL' AS unmake
-       FROM (SELECT CASE WHEN i.type LIKE '% column' THEN 'COLUMN'
-                         WHEN i.type = 'table constraint' THEN 'CONSTRAINT'
-                         WHEN i.type IN ('function', 'procedure', 'aggregate') THEN 'ROUTINE'
-                         WHEN i.type = 'statistics object' THEN 'STATISTICS'
-                         WHEN i.type = 'foreign-data wrapper' THEN 'FOREIGN DATA WRAPPER'
-                         WHEN i.type <> 'domain constraint' THEN upper(i.type) END) AS k(word)) AS w
+     SELECT 'COMMENT ON ' || k.name || ' IS ' || quote_literal(c.description) AS make,
+            'COMMENT ON ' || k.name || ' IS NULL' AS unmake
+       FROM (SELECT CASE i.type WHEN 'domain constraint' THEN
+                        (SELECT format('CONSTRAINT %I ON DOMAIN %s', o.conname, o.contypid::regtype) FROM pg_constraint AS o
+                          WHERE o.oid = c.objoid)
+                    ELSE CASE WHEN i.type LIKE '% column' THEN 'COLUMN'
+                              WHEN i.type = 'table constraint' THEN 'CONSTRAINT'
+                              WHEN i.type IN ('function', 'procedure', 'aggregate') THEN 'ROUTINE'
+                              WHEN i.type = 'statistics object' THEN 'STATISTICS'
+                              WHEN i.type = 'foreign-data wrapper' THEN 'FOREIGN DATA WRAPPER'
+                              ELSE upper(i.type) END || ' ' || i.identity END) AS k(name)) AS w
  WHERE c.objoid >= 16384 AND c.classoid <> 'pg_extension'::regclass
    AND c.objoid NOT IN (SELECT l.oid FROM locals AS l) AND i.identity !~ '(^| )pg_temp'
    AND NOT EXISTS (SELECT FROM parts AS x WHERE x.classid = c.classoid AND x.objid = c.objoid)
@@ -948,7 +996,8 @@ SELECT 'role ' || quote_ident(r.rolname), NULL, NULL, d.def, format('CREATE ROLE
  UNION ALL
 -- What is stored of the same password differs if it was set on each node, and is nobody's business.
 SELECT 'password of role ' || quote_ident(r.rolname), 'role ' || quote_ident(r.rolname), NULL,
-       CASE WHEN r.rolpassword LIKE 'SCRAM-SHA-256$%' THEN 'SCRAM-SHA-256' ELSE 'md5' END, d.anew, d.anew, d.anew
+       CASE WHEN r.rolpassword LIKE 'SCRAM-SHA-256$%' THEN 'SCRAM-SHA-256' ELSE 'md5' END, d.anew, d.anew,
+       format('-- If nobody logs in with it: ALTER ROLE %I PASSWORD NULL', r.rolname)
   FROM pg_authid AS r
  CROSS JOIN (VALUES ('-- Set the password anew in an ordinary session: ALTER ROLE acts on all nodes.')) AS d(anew)
  WHERE r.rolpassword IS NOT NULL AND r.rolname !~ '^pg_'
@@ -975,21 +1024,21 @@ SELECT format('configuration of role %s%s for %s', w.who, CASE WHEN g.setdatabas
 
  UNION ALL
 -- Since version 16 a role may be a member several times, by several grantors, and has more options.
-SELECT format('membership of %s in role %s', m.member, m.role), 'role ' || m.member, NULL, m.def,
-       CASE WHEN m.is_certain THEN format('GRANT %s TO %s', m.role, m.member) || m.options END,
-       CASE WHEN m.is_certain THEN
-           format('REVOKE %s FROM %s; GRANT %s TO %s', m.role, m.member, m.role, m.member) || m.options END,
-       CASE WHEN m.is_certain THEN format('REVOKE %s FROM %s', m.role, m.member) END
-  FROM (SELECT quote_ident(pg_get_userbyid(g.member)) AS member, quote_ident(pg_get_userbyid(g.roleid)) AS role,
-               'MEMBER' || string_agg(o.options, ',' ORDER BY o.options COLLATE "C") AS def, min(o.options) AS options,
-               count(*) = 1 AS is_certain
-          FROM pg_auth_members AS g
-         CROSS JOIN LATERAL (
-             SELECT CASE WHEN to_jsonb(g) ? 'set_option' THEN
-                        format(' WITH ADMIN %s, INHERIT %s, SET %s', upper(g.admin_option::text),
-                               upper(to_jsonb(g) ->> 'inherit_option'), upper(to_jsonb(g) ->> 'set_option'))
-                    WHEN g.admin_option THEN ' WITH ADMIN OPTION' ELSE '' END) AS o(options)
-         GROUP BY g.member, g.roleid) AS m
+SELECT format('membership of %s in role %s', m.member, m.role), 'role ' || m.member, NULL,
+       'MEMBER' || string_agg(m.options, ',' ORDER BY m.options COLLATE "C"),
+       string_agg(format('GRANT %s TO %s%s%s', m.role, m.member, m.options, m.grantor), '; ' ORDER BY m.grantor NULLS FIRST), NULL,
+       string_agg(format('REVOKE %s FROM %s%s', m.role, m.member, m.grantor), '; ' ORDER BY m.grantor)
+  FROM pg_auth_members AS g
+ CROSS JOIN LATERAL (
+     SELECT quote_ident(pg_get_userbyid(g.member)), quote_ident(pg_get_userbyid(g.roleid)),
+            CASE WHEN to_jsonb(g) ? 'set_option' THEN
+                format(' WITH ADMIN %s, INHERIT %s, SET %s', upper(g.admin_option::text),
+                       upper(to_jsonb(g) ->> 'inherit_option'), upper(to_jsonb(g) ->> 'set_option'))
+            WHEN g.admin_option THEN ' WITH ADMIN OPTION' ELSE '' END,
+            -- Every superuser grants as the first one.
+            CASE WHEN to_jsonb(g) ? 'set_option' AND g.grantor <> 10 THEN ' GRANTED BY ' || quote_ident(pg_get_userbyid(g.grantor)) END)
+    AS m(member, role, options, grantor)
+ GROUP BY m.member, m.role
 
  UNION ALL
 SELECT format('privileges on parameter %s for %s', p.parname, p.who), 'role ' || nullif(p.who, 'PUBLIC'), NULL, p.def, p.grants,

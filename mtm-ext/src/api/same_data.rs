@@ -89,7 +89,9 @@ fn compare_definitions(
     let texts: Vec<_> = texts.into_iter().map(definitions::definitions).collect();
     for what in definitions::findings(&texts, |_| 0) {
         let (object, node) = (&what.object, what.on + 1);
-        if !HARMLESS.iter().any(|kind| object.starts_with(kind)) {
+        if !HARMLESS.iter().any(|kind| object.starts_with(kind))
+            && !object.ends_with(" this database")
+        {
             let mut line = described(&what, node, 1);
             let repair = &what.repair;
             // That server may not have the function yet that lends a statement its owner's rights.

@@ -16,7 +16,7 @@ const CHANGED: &str = include_str!("repairs/changed.sql");
 const REMOVED: &str =
     "DROP PUBLICATION rep_published; DROP FOREIGN DATA WRAPPER rep_wrapper CASCADE;
      DROP SCHEMA rep_s CASCADE; DROP LANGUAGE rep_language CASCADE; DROP ACCESS METHOD rep_heap;
-     DROP OWNED BY rep_owner, rep_user; DROP ROLE rep_owner, rep_user;
+     REVOKE pg_monitor FROM rep_owner CASCADE; DROP OWNED BY rep_owner, rep_user; DROP ROLE rep_owner, rep_user;
      ALTER ROLE ALL RESET rep_all.changed; ALTER ROLE ALL RESET rep_all.lost";
 
 const FOUND: &str =

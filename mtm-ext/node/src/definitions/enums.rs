@@ -42,12 +42,8 @@ fn added(found: &[&str], expected: &[&str]) -> Option<Vec<String>> {
 
 /// If some have names that the other node does not know, and that is all.
 fn renamed(found: &[&str], expected: &[&str]) -> Option<Vec<String>> {
-    let others = found.iter().zip(expected).filter(|(old, new)| old != new);
-    let rename = |(old, new): (&&str, &&str)| {
-        (!found.contains(new) && !expected.contains(old))
-            .then(|| format!("RENAME VALUE {old} TO {new}"))
-    };
-    others.map(rename).collect::<Option<_>>().filter(|_| found.len() == expected.len())
+    let pairs = super::columns::renamed(found, expected)?.into_iter();
+    Some(pairs.map(|(old, new)| format!("RENAME VALUE {old} TO {new}")).collect())
 }
 
 #[cfg(test)]

@@ -65,3 +65,20 @@ ALTER ROLE ALL RESET rep_all.lost; -- configuration of role ALL for rep_all.lost
 ALTER ROLE ALL SET rep_all.more = 'x'; -- configuration of role ALL for rep_all.more
 REVOKE SET ON PARAMETER log_statement FROM rep_user; -- privileges on parameter log_statement for rep_user
 GRANT ALTER SYSTEM ON PARAMETER rep.other TO rep_user; -- privileges on parameter rep.other for rep_user
+CREATE OR REPLACE VIEW narrow AS SELECT 1 AS one, 2 AS two; -- view rep_s.narrow
+DROP FUNCTION answer; CREATE FUNCTION answer(b int) RETURNS text RETURN 'b'; -- function rep_s.answer(integer)
+ALTER TABLE named RENAME "a, b" TO c; -- table rep_s.named
+ALTER TYPE labelled RENAME ATTRIBUTE a TO c; -- type rep_s.labelled
+ALTER INDEX named_pkey SET (fillfactor = 50, deduplicate_items = off); -- index rep_s.named_pkey
+ALTER SEQUENCE unchecked_n_seq RENAME TO renamed; -- sequence rep_s.unchecked_n_seq
+ALTER TABLE unchecked ENABLE TRIGGER ALL; -- state of internal triggers of table rep_s.unchecked
+DROP INDEX lost_tree; -- index rep_s.lost_leaf
+DROP INDEX other_tree; CREATE INDEX other_tree ON hashes(v DESC, id); -- index rep_s.other_tree
+CREATE INDEX surplus_tree ON hashes(id, v); -- index rep_s.surplus_tree
+ALTER TABLE his DETACH PARTITION his_part; ALTER TABLE his ATTACH PARTITION his_part FOR VALUES IN (2); -- parent rep_s.his of table rep_s.his_part
+COMMENT ON CONSTRAINT amount_check ON DOMAIN amount IS NULL; -- comment on domain constraint amount_check on rep_s.amount
+REVOKE INSERT ON hashes FROM rep_owner CASCADE; -- grant by rep_owner to rep_user on table rep_s.hashes
+GRANT pg_monitor TO rep_user WITH ADMIN OPTION; -- membership of rep_user in role pg_monitor
+GRANT CREATE ON DATABASE mtm TO rep_user; -- grant to rep_user on this database
+ALTER ROLE rep_user PASSWORD 'hush-3'; -- password of role rep_user
+DROP TYPE base CASCADE; -- type rep_s.base

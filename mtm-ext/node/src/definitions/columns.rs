@@ -1,0 +1,75 @@
+//! Columns that have other names on a node. To add the one and drop the other would lose their values and their order.
+
+use super::{Finding, OWNER_FIRST};
+
+/// What a column has in place of a statement where it is inherited, as `definitions.sql` says it.
+const INHERITED: &str = "-- It comes with the column of the parent.";
+const NAMES_FIRST: &str = "-- Columns have other names on that node. Mend that, and compare again.";
+
+/// Renames them, in place of all other repairs of their table or type on that node.
+pub(super) fn rename(all: &mut [Finding]) {
+    let renames = |(at, whole)| Some((at, statements(whole)?));
+    for (at, statements) in all.iter().enumerate().filter_map(renames).collect::<Vec<_>>() {
+        let Finding { object, relation, on, .. } = all[at].clone();
+        let of_type = format!(" of {object}");
+        let mut is_inherited = false;
+        for one in all.iter_mut().filter(|one| one.on == on && one.relation == relation) {
+            if relation.is_some() || one.object.ends_with(&of_type) {
+                is_inherited |= one.repair == INHERITED;
+                NAMES_FIRST.clone_into(&mut one.repair);
+            }
+        }
+        all[at].repair = if is_inherited { INHERITED.to_owned() } else { statements };
+    }
+}
+
+/// For a table or a composite type of which some columns have names that the other node does not know.
+fn statements(whole: &Finding) -> Option<String> {
+    let alters = match whole.object.strip_prefix("type ") {
+        _ if whole.repair == OWNER_FIRST => return None,
+        Some(name) => format!("ALTER TYPE {name} RENAME ATTRIBUTE"),
+        None => {
+            let name = whole.object.trim_start_matches("foreign ").strip_prefix("table ")?;
+            format!("ALTER TABLE {name} RENAME")
+        }
+    };
+    let (found, expected) = (names(whole.found.as_ref()?)?, names(whole.expected.as_ref()?)?);
+    let rename = |(old, new)| format!("{alters} {old} TO {new}");
+    let all: Vec<String> = renamed(&found, &expected)?.into_iter().map(rename).collect();
+    (!all.is_empty()).then(|| all.join("; "))
+}
+
+/// Old and new names, if the lists differ only by names of which the other one knows nothing.
+pub(super) fn renamed<'a>(
+    found: &[&'a str],
+    expected: &[&'a str],
+) -> Option<Vec<(&'a str, &'a str)>> {
+    let others = found.iter().zip(expected).filter(|(old, new)| old != new);
+    let pair =
+        |(old, new)| (!found.contains(new) && !expected.contains(old)).then_some((*old, *new));
+    others.map(pair).collect::<Option<_>>().filter(|_| found.len() == expected.len())
+}
+
+/// The names in the parentheses with which a definition begins, as the server has quoted them.
+fn names(definition: &str) -> Option<Vec<&str>> {
+    let unquoted = |sign| {
+        let mut is_quoted = false;
+        move |c| {
+            is_quoted ^= c == '"';
+            c == sign && !is_quoted
+        }
+    };
+    let (list, _) = definition.strip_prefix('(')?.split_once(unquoted(')'))?;
+    Some(list.split(unquoted(',')).map(str::trim).filter(|name| !name.is_empty()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quotes_hide_commas_and_parentheses() {
+        assert_eq!(names(r#"(a, "b"", c)") INHERITS (d)"#).unwrap(), ["a", r#""b"", c)""#]);
+        assert_eq!(names("AS ENUM ('a')"), None);
+    }
+}

@@ -238,6 +238,9 @@ fn check_all(conninfos: &[String]) -> Vec<Node> {
         }
     }
     problems.check();
+    if nodes.len() > 1 {
+        nodes.iter_mut().for_each(await_prepared);
+    }
     let mut conns: Vec<_> = nodes.iter_mut().map(|node| &mut node.conn).collect();
     let mut harmless = Vec::new();
     match same_data::differences(&mut conns) {
@@ -251,13 +254,25 @@ fn check_all(conninfos: &[String]) -> Vec<Node> {
     problems.check();
     if !harmless.is_empty() {
         report::warning(
-            "not all nodes have the same definitions of roles and comments",
+            "not all nodes have the same definitions of roles and comments, or rights on the database",
             &harmless.join("\n"),
             "SELECT * FROM mtm.compare_definitions() shows them when the cluster is made, and what would mend \
              them.",
         );
     }
     nodes
+}
+
+/// A new slot waits for prepared transactions of all databases, and does not say so.
+fn await_prepared(node: &mut Node) {
+    const OLDER: &str = "SELECT 1 FROM pg_catalog.pg_prepared_xacts, pg_catalog.pg_stat_activity \
+         WHERE pid = pg_catalog.pg_backend_pid() AND prepared < backend_start";
+    super::members::await_that(
+        &format!("the prepared transactions of node {} end", node.id),
+        "End those in pg_prepared_xacts there, and try again.",
+        // The next query reports a broken connection.
+        || node.conn.query(OLDER, &[]).map_or(true, |rows| rows.is_empty()),
+    );
 }
 
 enum Refusal {

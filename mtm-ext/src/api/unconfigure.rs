@@ -26,14 +26,16 @@ const GIVE_UP: &str = "SELECT (SELECT pg_catalog.count(pg_catalog.pg_drop_replic
      AND pg_catalog.starts_with(gid, 'MTM-')";
 
 /// Prepared transactions with locks that keep sequences, or the tables in `$1`, from being changed, or any from being read.
+/// GRANT locks nothing but the row of the catalog.
 const HOLDERS: &str = "SELECT pg_catalog.array_agg(DISTINCT p.gid) \
      FROM pg_catalog.pg_prepared_xacts p \
-     JOIN pg_catalog.pg_locks x ON x.pid IS NULL AND x.transactionid = p.transaction \
-     JOIN pg_catalog.pg_locks l ON l.pid IS NULL AND l.virtualtransaction = x.virtualtransaction \
-     JOIN pg_catalog.pg_class c ON c.oid = l.relation \
-     WHERE p.database = pg_catalog.current_database() \
-     AND (c.relkind = 'S' OR l.mode = 'AccessExclusiveLock' \
-          OR c.oid = ANY ($1) AND l.mode NOT IN ('AccessShareLock', 'RowShareLock'))";
+     WHERE p.database = pg_catalog.current_database() AND p.transaction IN ( \
+       SELECT x.transactionid FROM pg_catalog.pg_locks x \
+       JOIN pg_catalog.pg_locks l ON l.pid IS NULL AND l.virtualtransaction = x.virtualtransaction \
+       JOIN pg_catalog.pg_class c ON c.oid = l.relation \
+       WHERE x.pid IS NULL AND (c.relkind = 'S' OR l.mode = 'AccessExclusiveLock' \
+         OR c.oid = ANY ($1) AND l.mode NOT IN ('AccessShareLock', 'RowShareLock')) \
+       UNION ALL SELECT xmax FROM pg_catalog.pg_class WHERE relkind = 'S' OR oid = ANY ($1))";
 
 /// Ends those that work on the cluster's transactions, and counts them. Idle ones would wait for more.
 const END_WORKERS: &str = "SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(pid)) \
@@ -108,6 +110,17 @@ fn refuse_holders(gids: &[String]) {
     }
 }
 
+fn commit(gids: &[String]) {
+    for gid in gids.iter().filter(|gid| prepared::finish_now(gid, true)) {
+        report::notice(format!("committed transaction {gid}, whose client may have been told so"));
+    }
+}
+
+fn forget_state() {
+    crate::durable::remove();
+    health::reset();
+}
+
 /// Afterwards nobody takes locks for other nodes any more.
 fn end_workers() {
     proxies::all().iter().for_each(|one| proc::terminate_pid(one.pid));
@@ -144,14 +157,13 @@ fn unconfigure_node() {
     staying.retain(|gid| !in_doubt.contains(gid) && !is_of_peer(gid));
     refuse_holders(&staying);
     // First: afterwards nobody knows which they are.
-    for gid in in_doubt.iter().filter(|gid| prepared::finish_now(gid, true)) {
-        report::notice(format!("committed transaction {gid}, whose client may have been told so"));
-    }
+    commit(&in_doubt);
     check_io(config::remove());
+    forget_state();
     end_workers();
-    // Not before: the last thing that some of them found out may be that the others do not know this node.
-    crate::durable::remove();
-    health::reset();
+    // Both once more: a worker prepares what it has kept open, and may have found out that nobody knows this node.
+    commit(&in_doubt);
+    forget_state();
     // Their outcome will never be heard here.
     for gid in holders().into_iter().filter(is_of_peer) {
         prepared::finish_now(&gid, false);

@@ -60,6 +60,8 @@ fn leaves_with_transactions_in_doubt(a: &Arena) -> Result<()> {
          INSERT INTO j_serial(client) VALUES (1)",
     )?;
     own.run(1, "BEGIN; INSERT INTO l_keyless VALUES (1); PREPARE TRANSACTION 'l_users'")?;
+    own.run(1, "CREATE TABLE l_granted(id int)")?;
+    own.run(1, "BEGIN; GRANT SELECT ON l_granted TO PUBLIC; PREPARE TRANSACTION 'l_grants'")?;
     let left = own.cluster.node(3)?;
     let holder = own.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?;
     holder.run("BEGIN; LOCK j_serial IN SHARE MODE")?;
@@ -67,7 +69,7 @@ fn leaves_with_transactions_in_doubt(a: &Arena) -> Result<()> {
         || own.run(1, "INSERT INTO l_keyless VALUES (2); INSERT INTO j_serial(client) VALUES (2)"),
         || {
             let voted = until("node 3 has voted", GO_ON_WITHIN, || {
-                Ok((own.ask(3, "SELECT count(*) FROM pg_prepared_xacts")? == "2").then_some(()))
+                Ok((own.ask(3, "SELECT count(*) FROM pg_prepared_xacts")? == "3").then_some(()))
             });
             left.kill()?;
             holder.run("ROLLBACK")?;
@@ -81,8 +83,9 @@ fn leaves_with_transactions_in_doubt(a: &Arena) -> Result<()> {
     left.start()?;
     let session = left.connect_as(DATABASE, "mtm_admin")?.patience(Duration::from_secs(60));
     let refused = session.refused("SELECT mtm.leave()")?;
-    ensure!(refused.detail == "l_users", "{refused}");
+    ensure!(refused.detail == "l_grants, l_users", "{refused}");
     session.run("ROLLBACK PREPARED 'l_users'")?;
+    session.run("COMMIT PREPARED 'l_grants'")?;
     session.run("SELECT mtm.leave()")?;
     is_ordinary(left)?;
     own.cluster.destroy()
@@ -143,6 +146,9 @@ fn old_versions_are_updated(a: &Arena) -> Result<()> {
                 server.connect()?.run("SELECT setval('l_old_id_seq', 50)")?;
             }
         }
+        if version == "1.5" {
+            prepared_ones_are_in_the_way(&own)?;
+        }
         own.cluster.unite()?;
         own.run(
             2,
@@ -162,6 +168,15 @@ fn old_versions_are_updated(a: &Arena) -> Result<()> {
         super::compare::everything(&own)?;
     }
     own.cluster.destroy()
+}
+
+/// A new slot would wait for them without a word, in whatever database.
+fn prepared_ones_are_in_the_way(own: &Arena) -> Result<()> {
+    let session = own.cluster.node(2)?.connect_as("postgres", "xtask")?;
+    session.run("BEGIN; PREPARE TRANSACTION 'l_forgotten'")?;
+    let said = format!("{:?}", own.cluster.unite());
+    ensure!(said.contains("prepared transactions of node 2"), "{said}");
+    Ok(session.run("ROLLBACK PREPARED 'l_forgotten'").map(drop)?)
 }
 
 /// The last two nodes cannot do without each other: one is stopped first.

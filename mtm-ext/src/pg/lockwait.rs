@@ -74,6 +74,14 @@ pub fn wait_for_users(table: Oid, mode: i32) {
     unsafe { pg_sys::WaitForLockers(tag_of(table), mode, false) };
 }
 
+/// Whether there is anybody for [`wait_for_users`].
+pub fn has_users(table: Oid, mode: i32) -> bool {
+    let (tag, mut count) = (tag_of(table), 0);
+    // SAFETY: inside a transaction, whose memory has the list.
+    unsafe { pg_sys::GetLockConflicts(&raw const tag, mode, &raw mut count) };
+    count > 0
+}
+
 /// Whether the process in this slot works for another one's parallel query. Read without a lock: a hint.
 pub fn is_parallel_worker(procno: ProcNo) -> bool {
     // SAFETY: as in `is_waiting`; a slot that has a pid is within the array.

@@ -71,7 +71,7 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
     let modes = 1..=pg_sys::AccessExclusiveLock.cast_signed();
     let steps_back =
         !tables.iter().any(|one| modes.clone().any(|mode| lockwait::holds(one.oid, mode)));
-    let mut start = None;
+    let mut since_waits = None;
     LOCKS.set(true);
     loop {
         let (had, number) = ((callbacks().rows_locked)(), NUMBER.get() + 1);
@@ -86,8 +86,6 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
                 LINKS.with_borrow_mut(|links| links.add(node, conn));
             }
         }
-        // `lock_timeout` is not for connecting.
-        let start = *start.get_or_insert_with(proc::now);
         let (ticket, since) = shmem::row_locks(|locks| locks.begin_locking(me(), members));
         exclude_lockers(&places, policy);
         shmem::row_locks(|locks| locks.await_proxies(me(), Some(since)));
@@ -95,7 +93,7 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
         let (locker, waits) = (Locker { ticket, steps_back }, policy == Policy::Wait);
         let has_all = places.chunks(MOST_TABLES).all(|some| {
             send(&Order::Lock(Lock { locker, number, waits, tables: some.to_vec() }));
-            await_answers(start, &some[0].0)
+            await_answers(&mut since_waits, &some[0].0)
         });
         shmem::row_locks(|locks| locks.await_proxies(me(), None));
         if has_all {
@@ -140,7 +138,7 @@ const fn strength(mode: u8) -> Strength {
 }
 
 /// Until all proxies have their locks; `false` if this locker is to step back.
-fn await_answers(start: Instant, first: &Place) -> bool {
+fn await_answers(since_waits: &mut Option<Instant>, first: &Place) -> bool {
     let mut search = proc::now().plus_us(timeouts::deadlock_us());
     loop {
         let members = shmem::other_members();
@@ -159,8 +157,9 @@ fn await_answers(start: Instant, first: &Place) -> bool {
         let now = proc::now();
         // It is for waits for somebody's lock, not for answers.
         let waiting = LINKS.with_borrow(Links::waiting);
-        let left =
-            waiting.and(timeouts::lock_us()).map(|limit| limit.saturating_sub(now.since(start)));
+        let left = waiting
+            .and(timeouts::lock_us())
+            .map(|limit| limit.saturating_sub(now.since(*since_waits.get_or_insert(now))));
         if let (Some(node), Some(0)) = (waiting, left) {
             expire(node);
         }

@@ -173,6 +173,7 @@ fn lock(order: &Lock, held: &mut Vec<Held>) -> Answer {
         let mode = i32::from(place.mode);
         if !is_locked {
             return find(place)
+                .filter(|table| lockwait::has_users(*table, mode))
                 .map_or(Ok(()), |table| wait(|| lockwait::wait_for_users(table, mode)));
         }
         let is_firm =

@@ -15,6 +15,7 @@ use std::time::Duration;
 checks!("schema_races":
     all_objects_of_a_schema,
     several_names_with_if_exists,
+    rows_of_tables_made_meanwhile,
     what_a_role_owns,
     lists_give_no_rights,
     rights_by_default,
@@ -180,6 +181,20 @@ fn all_objects_of_a_schema(a: &Arena) -> Result<()> {
             ),
         ],
     )
+}
+
+/// Nodes would also be the same if all had lost the new table.
+fn rows_of_tables_made_meanwhile(a: &Arena) -> Result<()> {
+    let new = "SET ROLE sr_one; CREATE TABLE t (a int PRIMARY KEY); INSERT INTO t VALUES (1)";
+    for drops in ["DROP TABLE IF EXISTS t, u", "DROP OWNED BY sr_one"] {
+        for other in [1, 2] {
+            let race = race("CREATE TABLE u (); ALTER TABLE u OWNER TO sr_one", drops, new);
+            let refused = run_after(a, "SET lock_timeout = '15s'", &race, other)?;
+            ensure!(refused.is_none(), "{drops}: {refused:?}");
+            a.expect("SELECT a, to_regclass('sr.u') FROM sr.t", "1,~")?;
+        }
+    }
+    reset(a)
 }
 
 fn several_names_with_if_exists(a: &Arena) -> Result<()> {
@@ -524,6 +539,7 @@ fn names_that_are_gone(a: &Arena) -> Result<()> {
         a,
         &[
             race(table, "GRANT SELECT ON t TO sr_one", "ALTER ROLE sr_one RENAME TO sr_three"),
+            race(table, "CREATE TABLE u (r t)", "ALTER TABLE t RENAME TO t2"),
             race(
                 "CREATE FUNCTION f() RETURNS int RETURN 1",
                 "CREATE VIEW v AS SELECT f() AS a",

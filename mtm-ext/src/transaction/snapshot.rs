@@ -92,6 +92,7 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
     }
 }
 
+/// Returns whether the query may yet have to wait for more tables, by the functions that it prepares.
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) -> bool {
     // SAFETY: a query that is about to begin.
@@ -103,7 +104,7 @@ unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) -> bool {
                 tables @ (0 | ALL) => Reach::of_tables(tables),
                 tables => keys::read_by(&*desc).unwrap_or_else(|| Reach::of_tables(tables)),
             }
-        })
+        }) && !names_functions((*desc).plannedstmt)
     }
 }
 
@@ -152,10 +153,12 @@ pub(crate) fn before_function(function: pg_sys::Oid) {
             && pg_sys::ActiveSnapshotSet()
         {
             before(pg_sys::GetActiveSnapshot(), true, || Reach::ALL);
-        } else if READERS.contains(&function.to_u32())
-            && pg_sys::ActiveSnapshotSet()
+        } else if pg_sys::ActiveSnapshotSet()
             && (*pg_sys::GetActiveSnapshot()).snapXactCompletionCount == BEGINS
+            // A user's that is not in the plan belongs to the check of a domain.
+            && (function.to_u32() >= pg_sys::FirstNormalObjectId || READERS.contains(&function.to_u32()))
         {
+            (*pg_sys::GetActiveSnapshot()).snapXactCompletionCount = USED;
             bring_up_to_date(pg_sys::GetActiveSnapshot(), false, || Reach::ALL);
         }
     }
@@ -327,10 +330,7 @@ unsafe fn renew(snapshot: pg_sys::Snapshot, contents: &Contents, overflowed: boo
 unsafe fn tables_of(plan: *const pg_sys::PlannedStmt) -> u64 {
     // SAFETY: a plan that is about to run; its lists hold what they are said to.
     unsafe {
-        let functions = pg_sys::SysCacheIdentifier::PROCOID as i32;
-        let calls = statement_hooks::cells((*plan).invalItems)
-            .any(|cell| (*cell.ptr_value.cast::<pg_sys::PlanInvalItem>()).cacheId == functions);
-        if calls {
+        if names_functions(plan) {
             return if statement_hooks::only_looks(plan) { 0 } else { ALL };
         }
         let read = statement_hooks::cells((*plan).relationOids).map(|cell| cell.oid_value.to_u32());
@@ -339,6 +339,16 @@ unsafe fn tables_of(plan: *const pg_sys::PlannedStmt) -> u64 {
         let read = read.filter(|oid| written.take_if(|written| written == oid).is_none());
         let of_users = read.filter(|oid| *oid >= pg_sys::FirstNormalObjectId);
         of_users.fold(0, |all, oid| all | Reach::table(oid))
+    }
+}
+
+/// Whether a plan calls functions that are not built in.
+unsafe fn names_functions(plan: *const pg_sys::PlannedStmt) -> bool {
+    let functions = pg_sys::SysCacheIdentifier::PROCOID as i32;
+    // SAFETY: as for `tables_of`.
+    unsafe {
+        statement_hooks::cells((*plan).invalItems)
+            .any(|cell| (*cell.ptr_value.cast::<pg_sys::PlanInvalItem>()).cacheId == functions)
     }
 }
 

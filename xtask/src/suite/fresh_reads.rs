@@ -22,6 +22,8 @@ checks!("fresh_reads":
     tables_copied_out,
     stable_functions,
     queries_given_as_text,
+    checks_of_domains,
+    validated_constraints,
     locks_without_waiting,
     cursors,
     explained_queries,
@@ -154,6 +156,33 @@ fn queries_given_as_text(a: &Arena) -> Result<()> {
         let call = ["query_to_xml('TABLE fr_xml'", "table_to_xml('fr_xml'"][v as usize % 2];
         Ok(on.one(&format!("SELECT substring({call}, true, true, '')::text, '<v>(.*)</v>')"))?)
     })
+}
+
+/// No plan names their functions.
+fn checks_of_domains(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE FUNCTION fr_code() RETURNS int LANGUAGE plpgsql STABLE AS 'BEGIN RETURN v FROM fr_codes; END';
+         CREATE DOMAIN fr_known AS int CHECK (VALUE = fr_code())",
+    )?;
+    fresh(a, "fr_codes", |on, v| Ok(on.one(&format!("SELECT {v}::fr_known"))?))
+}
+
+/// That keeps no writer out, and reads without a query.
+fn validated_constraints(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE fr_valid(id int PRIMARY KEY, v int); INSERT INTO fr_valid VALUES (1, 0)",
+    )?;
+    let (writer, checker) = (a.on(1)?, a.by_votes(2)?);
+    for v in 1..=ROUNDS {
+        writer
+            .run(&format!("ALTER TABLE fr_valid ADD CONSTRAINT c{v} CHECK (v >= {v}) NOT VALID"))?;
+        checker.run("BEGIN; TABLE fr_valid")?;
+        writer.run(&format!("UPDATE fr_valid SET v = {v}"))?;
+        checker.run(&format!("ALTER TABLE fr_valid VALIDATE CONSTRAINT c{v}; ROLLBACK"))?;
+    }
+    Ok(())
 }
 
 /// What is acknowledged has no locks any more.

@@ -265,8 +265,6 @@ fn statements_wait_at_parents_and_views(a: &Arena) -> Result<()> {
     let view = "CREATE VIEW tl_all_days AS SELECT * FROM tl_days";
     a.run(1, &format!("CREATE TABLE tl_days(id int PRIMARY KEY, v int) PARTITION BY LIST (id); {}; {}; {view}", part(1), part(2)))?;
     a.run(1, "INSERT INTO tl_days VALUES (1, 1), (2, 2)")?;
-    // NOWAIT does not wait for a commit that is still being finished.
-    a.run(2, "BEGIN; LOCK tl_days; COMMIT")?;
     let (one, two) = (a.on(1)?, a.on(2)?);
     one.run(&format!("BEGIN; {}", part(1)))?;
     a.run(2, "BEGIN; LOCK tl_days NOWAIT")?;

@@ -68,10 +68,12 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
         return;
     }
     let nowait = lock.is_some_and(|lock| lock.nowait);
-    if nowait && !tables.all.is_empty() {
-        // A commit that is acknowledged elsewhere may still have its locks here.
-        let all = tables.all.iter().fold(0, |all, table| all | Reach::table(table.oid.to_u32()));
-        (callbacks().await_promised)(Reach::of_tables(all), &mut || ());
+    // A commit that is acknowledged elsewhere may still be open here. Other statements wait for its locks.
+    let passed =
+        tables.all.iter().filter(|one| nowait || one.mode < pg_sys::ShareLock.cast_signed());
+    let passed = passed.fold(0, |all, table| all | Reach::table(table.oid.to_u32()));
+    if passed != 0 {
+        (callbacks().await_promised)(Reach::of_tables(passed), &mut || ());
     }
     // What is done CONCURRENTLY takes its locks on each node itself.
     if locker::is_on() && !tables.are_beside_writers {

@@ -170,10 +170,14 @@ fn repair(object: &str, found: Option<&Definition>, expected: Option<&Definition
     };
     match repair {
         None => BY_HAND.to_owned(),
-        // A name may have several lines, and none of them must be executed.
-        Some(advice) if is_advice(&advice) => advice.replace('\n', "\n-- ").replace('\r', "\r-- "),
+        Some(advice) if is_advice(&advice) => commented(&advice),
         Some(statement) => statement,
     }
+}
+
+/// A name may have several lines, and none of them must be executed.
+fn commented(advice: &str) -> String {
+    advice.replace('\n', "\n-- ").replace('\r', "\r-- ")
 }
 
 /// `text` as a literal, whatever `standard_conforming_strings` is. In some encodings of clients a backslash may be the

@@ -412,7 +412,8 @@ WITH parts AS (
     -- Those of foreign keys have an OID in their names.
     SELECT 'state of internal triggers', s.object, s.name, string_agg(d.def, ', ' ORDER BY d.def COLLATE "C"),
            'DO ' || quote_literal(format(
-               'BEGIN EXECUTE (SELECT %L || string_agg(coalesce(%L::jsonb ->> (g.tgfoid || '' '' || k.conname), ''ENABLE'') '
+               'BEGIN SET LOCAL search_path = pg_catalog, pg_temp; '
+               'EXECUTE (SELECT %L || string_agg(coalesce(%L::jsonb ->> (g.tgfoid || '' '' || k.conname), ''ENABLE'') '
                '|| '' TRIGGER '' || quote_ident(g.tgname), '', '') FROM pg_trigger AS g JOIN pg_constraint AS k '
                'ON k.oid = g.tgconstraint WHERE g.tgisinternal AND g.tgrelid = %L::regclass); END',
                s.alters_only, jsonb_object_agg(concat(g.tgfoid, ' ', k.conname), e.state), s.name)),
@@ -662,7 +663,8 @@ SELECT s.object, NULL, s.name,
 SELECT q.object, CASE q.deptype WHEN 'i' THEN 'identity of column ' || q.of_column END, NULL, d.def,
        CASE WHEN q.deptype = 'i' THEN
                 -- Where its column has an identity, it has another name.
-                (SELECT 'DO ' || quote_literal(format('BEGIN EXECUTE ''ALTER SEQUENCE '' || pg_get_serial_sequence(%L, %L) || %L; END',
+                (SELECT 'DO ' || quote_literal(format('BEGIN SET LOCAL search_path = pg_catalog, pg_temp; '
+                                                      'EXECUTE ''ALTER SEQUENCE '' || pg_get_serial_sequence(%L, %L) || %L; END',
                                                       a.attrelid::regclass, a.attname, ' RENAME TO ' || quote_ident(q.relname)))
                    FROM pg_attribute AS a WHERE a.attrelid = q.refobjid AND a.attnum = q.refobjsubid)
             ELSE format('CREATE SEQUENCE %s %s; ALTER SEQUENCE %1$s OWNER TO %3$I', q.name, d.def, pg_get_userbyid(q.relowner)) END,
@@ -686,7 +688,8 @@ SELECT 'index ' || i.name,
                   'gin_pending_list_limit, pages_per_range, autosummarize)',
                   (SELECT ', SET (' || string_agg(format('%I = %L', o.option_name, o.option_value), ', ') || ')'
                      FROM pg_options_to_table(c.reloptions) AS o)) END,
-       coalesce(i.follows, CASE WHEN c.relispartition THEN '-- It goes with the index of the parent.' END, 'DROP INDEX ' || i.name)
+       coalesce(i.follows, CASE WHEN c.relispartition THEN '-- If this stays, rename it or drop the index of its parent.' END,
+                'DROP INDEX ' || i.name)
   FROM shown AS s JOIN pg_index AS x ON x.indrelid = s.oid JOIN pg_class AS c ON c.oid = x.indexrelid
   LEFT JOIN pg_constraint AS k
     ON k.conindid = x.indexrelid AND k.conrelid = x.indrelid AND k.contype IN ('p', 'u', 'x')
@@ -885,7 +888,10 @@ SELECT format('grant%s to %s on %s', ' by ' || p.grantor, p.who, p.object), p.ob
      SELECT concat_ws(', ', p.plain, p.grantable || ' WITH GRANT OPTION') AS def,
             concat_ws('; ', 'GRANT ' || p.plain || ' ON ' || p.target || ' TO ' || p.grantee,
                       'GRANT ' || p.grantable || ' ON ' || p.target || ' TO ' || p.grantee || ' WITH GRANT OPTION') AS make,
-            format('REVOKE ALL%s ON %s FROM %s', p.of_column, p.target, p.grantee) AS unmake OFFSET 0) AS d
+            -- For ALL the server may act as a role of the grantor's that has more.
+            format('REVOKE %s ON %s FROM %s',
+                   CASE WHEN p.grantor IS NULL THEN 'ALL' || p.of_column ELSE concat_ws(', ', p.plain, p.grantable) END,
+                   p.target, p.grantee) AS unmake OFFSET 0) AS d
 
  UNION ALL
 -- For a schema the catalog has what is given besides; for the database all that is given, in place of what is usual.

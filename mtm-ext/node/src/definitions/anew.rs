@@ -4,10 +4,17 @@ use super::{Definition, is_advice};
 
 /// Statements that make of `found` what is `expected` in that way; `None` if there is a better way, or not this one.
 pub(super) fn change(object: &str, found: &Definition, expected: &Definition) -> Option<String> {
+    if let Some(index) = object.strip_prefix("index ")
+        && found.text.strip_suffix(" INVALID") == Some(&expected.text)
+        && found.unmake.as_deref().is_some_and(is_advice)
+    {
+        return Some(format!("REINDEX INDEX {index}"));
+    }
     let is_needed = match object.split(' ').next()? {
         "index" | "membership" => true,
+        "grant" => object.starts_with("grant by "),
         "view" => !keeps_columns(&found.text, &expected.text)?,
-        "function" | "procedure" => !keeps_signature(&found.text, &expected.text)?,
+        "function" | "procedure" => !keeps_signature(object, &found.text, &expected.text)?,
         _ => false,
     };
     let (unmake, make) = (found.unmake.as_ref()?, expected.make.as_ref()?);
@@ -20,15 +27,17 @@ fn keeps_columns(found: &str, expected: &str) -> Option<bool> {
     Some(more.is_some_and(|more| more.is_empty() || more.starts_with(',')))
 }
 
-/// A function can only get more defaults, or other ones.
-fn keeps_signature(found: &str, expected: &str) -> Option<bool> {
+/// A function can only get names for arguments that have none, and more defaults or other ones.
+fn keeps_signature(object: &str, found: &str, expected: &str) -> Option<bool> {
     fn parts(text: &str) -> Option<(&str, &str)> {
         let (head, _) = text.split_once("\n LANGUAGE ")?;
         Some(head.split_once("\n RETURNS ").unwrap_or((head, "")))
     }
     let ((had, returned), (has, returns)) = (parts(found)?, parts(expected)?);
     let defaults = |arguments: &str| arguments.matches(" DEFAULT ").count();
-    Some(returned == returns && (had == has || defaults(has) >= defaults(had).max(1)))
+    let had_no_names = had.replace(", ", ",").ends_with(&object[object.rfind('(')?..]);
+    let keeps_names = had_no_names || had.starts_with(has.split(" DEFAULT ").next()?);
+    Some(returned == returns && keeps_names && defaults(has) >= defaults(had))
 }
 
 #[cfg(test)]
@@ -42,9 +51,10 @@ mod tests {
         assert_eq!(keeps_columns("x\n-- a time, b text", "y\n-- a time"), Some(false));
         let keeps = |had, has| {
             let [had, has] = [had, has].map(|it| format!("f({it})\n RETURNS int\n LANGUAGE sql"));
-            keeps_signature(&had, &has).unwrap()
+            keeps_signature("function f(int)", &had, &has).unwrap()
         };
         assert!(keeps("a int", "a int") && keeps("a int", "a int DEFAULT 1"));
         assert!(!keeps("a int", "b int") && !keeps("a int DEFAULT 1", "a int"));
+        assert!(keeps("int", "a int") && !keeps("b int DEFAULT 1", "a int DEFAULT 1"));
     }
 }

@@ -146,7 +146,8 @@ WITH parts AS (
              WHERE o.oid >= 16384 AND NOT EXISTS (SELECT FROM parts AS x WHERE x.classid = o.class AND x.objid = o.oid)
             OFFSET 0) AS o
      CROSS JOIN LATERAL pg_identify_object(o.class, o.oid, 0) AS i
-     WHERE i.identity !~ '(^|[ (,])pg_temp'
+     -- In quotes it is a part of some other name.
+     WHERE regexp_replace(i.identity, '"[^"]*"', '""', 'g') !~ '(^|[ (,])pg_temp(_[0-9]+)?[.]'
 ), members AS (
     -- Of operator families. Which of them the server binds to a class depends on how they were added.
     SELECT m.family, m.slot, m.item,
@@ -164,7 +165,8 @@ WITH parts AS (
              CROSS JOIN LATERAL format('FUNCTION %s (%s, %s)', m.amprocnum, m.amproclefttype::regtype,
                                        m.amprocrighttype::regtype) AS f(slot)
              WHERE m.oid >= 16384) AS m(class, oid, family, slot, item)
-     WHERE m.family IN (SELECT k.oid FROM known AS k WHERE k.class = 'pg_opfamily'::regclass) AND m.item !~ '[ (,]pg_temp'
+     WHERE m.family IN (SELECT k.oid FROM known AS k WHERE k.class = 'pg_opfamily'::regclass)
+       AND regexp_replace(m.item, '"[^"]*"', '""', 'g') !~ '(^|[ (,])pg_temp(_[0-9]+)?[.]'
 ), mappings AS (
     SELECT k.object, o.umoptions,
            format('FOR %s SERVER %I', CASE o.umuser WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(o.umuser)) END,
@@ -866,11 +868,13 @@ SELECT n.object, NULL, NULL, '',
 
  UNION ALL
 SELECT 'extension ' || quote_ident(e.extname), NULL, NULL, concat(e.extversion, ' in schema ', quote_ident(n.nspname)),
-       format('CREATE EXTENSION %I SCHEMA %I VERSION %L', e.extname, n.nspname, e.extversion),
-       format('ALTER EXTENSION %I UPDATE TO %L', e.extname, e.extversion)
+       c.care || format('CREATE EXTENSION %I SCHEMA %I VERSION %L', e.extname, n.nspname, e.extversion),
+       c.care || format('ALTER EXTENSION %I UPDATE TO %L', e.extname, e.extversion)
            || CASE WHEN e.extrelocatable THEN format('; ALTER EXTENSION %I SET SCHEMA %I', e.extname, n.nspname) ELSE '' END,
        format('%sDROP EXTENSION %I', w.loses, e.extname)
   FROM pg_extension AS e JOIN pg_namespace AS n ON n.oid = e.extnamespace CROSS JOIN warnings AS w
+ -- An ordinary role has chosen it and its schema, and its script may have had his rights only.
+ CROSS JOIN LATERAL (SELECT CASE WHEN r.rolsuper THEN '' ELSE w.runs END FROM pg_authid AS r WHERE r.oid = e.extowner) AS c(care)
  WHERE e.extname <> 'multimaster'
 
  UNION ALL
@@ -942,7 +946,8 @@ SELECT 'comment on ' || i.type || ' ' || i.identity, i.type || ' ' || i.identity
                               WHEN i.type = 'foreign-data wrapper' THEN 'FOREIGN DATA WRAPPER'
                               ELSE upper(i.type) END || ' ' || i.identity END) AS k(name)) AS w
  WHERE c.objoid >= 16384 AND c.classoid <> 'pg_extension'::regclass
-   AND c.objoid NOT IN (SELECT l.oid FROM locals AS l) AND i.identity !~ '(^| )pg_temp'
+   AND c.objoid NOT IN (SELECT l.oid FROM locals AS l) AND (i.type <> 'schema' OR i.identity !~ '^pg_temp')
+   AND regexp_replace(i.identity, '"[^"]*"', '""', 'g') !~ '(^|[ (,])pg_temp(_[0-9]+)?[.]'
    AND NOT EXISTS (SELECT FROM parts AS x WHERE x.classid = c.classoid AND x.objid = c.objoid)
 
  UNION ALL

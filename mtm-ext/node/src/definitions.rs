@@ -50,6 +50,8 @@ pub struct Definition {
     pub owner: Option<String>,
     /// The schema of what he owns, as SQL names it.
     pub schema: Option<String>,
+    /// Whether its statements name something that leads to types or code of an ordinary role.
+    pub is_untrusted: bool,
 }
 
 /// Something that one node has otherwise than another one, which is taken for right.
@@ -80,27 +82,29 @@ impl Finding {
     /// draws one, and then go behind those of all nodes; and where what an owner has written can run with his rights.
     #[must_use]
     pub fn repair_on_node(&self) -> String {
-        if let Some((owner, statement)) = self.for_owner() {
-            let arguments =
-                [Some(owner), Some(statement), self.schema.as_deref()].into_iter().flatten();
-            let arguments: Vec<String> = arguments.map(literal).collect();
-            return format!("SELECT mtm.repair_definition({})", arguments.join(", "));
-        }
+        let repair = match self.for_owner() {
+            Some((owner, statement)) => {
+                let arguments =
+                    [Some(owner), Some(statement), self.schema.as_deref()].into_iter().flatten();
+                let arguments: Vec<String> = arguments.map(literal).collect();
+                format!("SELECT mtm.repair_definition({})", arguments.join(", "))
+            }
+            None => for_any_session(&self.repair),
+        };
         let is_of_sequence =
             self.object.starts_with("sequence ") || self.object.starts_with("identity of column ");
         if !is_of_sequence || self.expected.is_none() || is_advice(&self.repair) {
-            return for_any_session(&self.repair);
+            return repair;
         }
         // BEGIN takes in what stands before it. At the beginning, an error would leave a transaction open.
         format!(
-            "{}; SELECT mtm.adjust_sequences('{{}}', '{{}}', '{{}}'); BEGIN; COMMIT; SELECT mtm.alter_sequences()",
-            for_any_session(&self.repair)
+            "{repair}; SELECT mtm.adjust_sequences('{{}}', '{{}}', '{{}}'); BEGIN; COMMIT; SELECT mtm.alter_sequences()"
         )
     }
 
     /// Owner and statement, if that is not for a superuser to give. The server calls functions already when it reads a
-    /// constant of a domain, or plans a query of its own. What only creates something is left to whoever repairs, since
-    /// that may take a superuser.
+    /// constant of a domain, or plans a query of its own. And until it is given, the owner can change what its names
+    /// mean.
     #[must_use]
     pub fn for_owner(&self) -> Option<(&str, &str)> {
         let owner = self.owner.as_deref()?;
@@ -108,31 +112,53 @@ impl Finding {
             // The lines of advice are comments, all but the first.
             return (!statement.contains(['\n', '\r'])).then_some((owner, statement));
         }
-        let is = |kinds: &[&str]| kinds.iter().any(|kind| self.object.starts_with(kind));
         let is_his = match self.expected.as_deref() {
-            _ if is_advice(&self.repair) || is(&["owner of ", "state of internal "]) => false,
+            _ if is_advice(&self.repair) || self.is(&["owner of ", "state of internal "]) => false,
             None => true,
-            // The server builds it as the table's owner.
-            Some(index) if is(&["index "]) => index.contains('\''),
-            Some(_) if self.relation.is_some() => !is(&["table ", "identity of "]),
-            Some(_) => is(&WITH_CODE),
+            // A base type.
+            Some(text) if self.is(&["type "]) => !text.starts_with("INPUT = "),
+            Some(_) => self.is(&["publication relation "]) || !self.is(&BEYOND_OWNERS),
         };
         is_his.then_some((owner, &self.repair))
     }
+
+    fn is(&self, kinds: &[&str]) -> bool {
+        kinds.iter().any(|kind| self.object.starts_with(kind))
+    }
+
+    /// Makes advice of a statement that would give an ordinary role's work the rights of somebody else.
+    fn with_care(mut self, found: Option<&Definition>, expected: Option<&Definition>) -> Self {
+        if is_advice(&self.repair) || self.for_owner().is_some() {
+            return self;
+        }
+        let only_drops = expected.is_none() && self.repair.starts_with("DROP ");
+        let is_untrusted = found.into_iter().chain(expected).any(|one| one.is_untrusted);
+        if self.is(&["owner of "]) && found.is_some_and(|one| one.owner.is_some()) {
+            self.repair = commented(&format!("{TAKES_OVER}{}", self.repair));
+        } else if is_untrusted && !only_drops && !self.is(&WITHOUT_CODE) {
+            self.repair = commented(&format!("{NEEDS}{}", self.repair));
+        }
+        self
+    }
 }
 
-/// What belongs to no table and has expressions, or is for its owner to say.
-const WITH_CODE: [&str; 9] = [
-    "function ",
-    "procedure ",
-    "aggregate ",
-    "constraint ",
-    "default of ",
-    "NOT NULL of ",
-    "attribute ",
-    "publication relation ",
-    "grant ",
+/// What a role may own, or is part of that, without having the right to make it.
+const BEYOND_OWNERS: [&str; 11] = [
+    "schema ",
+    "language ",
+    "operator class ",
+    "operator family ",
+    "OPERATOR ",
+    "FUNCTION ",
+    "estimators of ",
+    "properties of ",
+    "server ",
+    "publication ",
+    "event trigger ",
 ];
+/// For these the server reads no expression and no value, whatever they are about.
+const WITHOUT_CODE: [&str; 6] =
+    ["owner of ", "grant ", "comment on ", "sequence ", "column of sequence ", "state of "];
 
 /// Where SQL has no statement, and the query knows no better.
 const BY_HAND: &str = "-- No statement mends this alone. If it stays after the other repairs, mend it by hand or \
@@ -141,6 +167,12 @@ const BY_HAND: &str = "-- No statement mends this alone. If it stays after the o
 const LOOK_FIRST: &str = "-- If you trust what this does with what that node has now: ";
 /// Before what the query knows to call functions of users.
 const RUNS: &str = "-- If you trust the functions of users that it may run with your rights: ";
+/// Before what only a superuser can give, and [is untrusted](Definition::is_untrusted).
+const NEEDS: &str =
+    "-- If you trust the owners of the types and functions that it needs with your rights: ";
+/// Before an object is taken from an ordinary role, who can change it until then.
+const TAKES_OVER: &str =
+    "-- If you trust what its present owner has put there with the rights of the new one: ";
 /// A repair has the rights of the owner that the object should have, and may run what its present one has written.
 const OWNER_FIRST: &str = "-- It has another owner on that node. Look at what he has put there, mend the owner, and compare again.";
 /// In place of the definition of a password.
@@ -251,13 +283,21 @@ const OWNER: &str = r#"SELECT o.definition, substring(o.part_of FROM '^[a-z ]+ (
 /// What somebody else has granted only he can grant or revoke.
 const GRANTOR: &str = r#"substring(d.object FROM '^grant by ((?:"[^"]*")+|[^" ]+) ')"#;
 
+/// Names of all that leads to types or code of ordinary roles.
+const UNTRUSTED: &str = include_str!("definitions/untrusted.sql");
+/// Whether the statements of an object have one of them, and not as the beginning of a longer name.
+const IS_UNTRUSTED: &str = "SELECT true FROM concat_ws(' ', d.relation, d.make, d.change, d.unmake) AS s(text), \
+     untrusted AS u WHERE strpos(s.text COLLATE \"C\", u.name) > 0 \
+     AND replace(s.text COLLATE \"C\", u.name, chr(1)) ~ (chr(1) || '(?![a-z0-9_])') LIMIT 1";
+
 /// Asks for the texts of these objects, for [`definitions`].
 #[must_use]
 pub fn texts(objects: &Differing) -> String {
     format!(
-        "WITH d AS MATERIALIZED (\n{ALL}), owners AS MATERIALIZED ({OWNERS}) \
+        "WITH d AS MATERIALIZED (\n{ALL}), owners AS MATERIALIZED ({OWNERS}), \
+         untrusted AS MATERIALIZED (\n{UNTRUSTED}) \
          SELECT d.object, d.relation, d.definition, d.make, d.change, d.unmake, \
-         coalesce({GRANTOR}, o.name), o.schema \
+         coalesce({GRANTOR}, o.name), o.schema, ({IS_UNTRUSTED}) \
          FROM d LEFT JOIN LATERAL ({OWNER}) AS o(name, schema) ON true \
          WHERE d.object COLLATE \"C\" = ANY ({})",
         array(objects.keys())
@@ -274,7 +314,11 @@ pub fn definitions(rows: Rows) -> BTreeMap<String, Definition> {
         let text = row.next()?.unwrap_or_default();
         let (make, change, unmake) = (row.next()?, row.next()?, row.next()?);
         let (owner, schema) = (row.next().flatten(), row.next().flatten());
-        Some((object, Definition { relation, text, make, change, unmake, owner, schema }))
+        let is_untrusted = row.next().flatten().is_some();
+        Some((
+            object,
+            Definition { relation, text, make, change, unmake, owner, schema, is_untrusted },
+        ))
     };
     rows.into_iter().filter_map(definition).collect()
 }
@@ -337,7 +381,7 @@ pub fn findings<'a>(
         let relation = all.iter().flatten().find_map(|one| one.relation.clone());
         let shown = |text: &str| if name.starts_with("secret ") { HIDDEN } else { text }.to_owned();
         for on in (0..all.len()).filter(|on| texts[*on] != texts[right]) {
-            found.push(Finding {
+            let finding = Finding {
                 object: name.clone(),
                 relation: relation.clone(),
                 on,
@@ -350,7 +394,8 @@ pub fn findings<'a>(
                 },
                 owner: all[right].or(all[on]).and_then(|one| one.owner.clone()),
                 schema: all[right].or(all[on]).and_then(|one| one.schema.clone()),
-            });
+            };
+            found.push(finding.with_care(all[on], all[right]));
         }
     }
     columns::rename(&mut found);
@@ -439,7 +484,7 @@ mod tests {
         };
         assert_eq!(
             repairs([node("-", "a"), node("bob", "b")]),
-            [OWNER_FIRST, "ALTER TYPE", "ALTER OWNER"]
+            [OWNER_FIRST, "ALTER TYPE", &format!("{TAKES_OVER}ALTER OWNER")]
         );
         assert_eq!(
             repairs([node("bob", "a"), node("-", "b")]),

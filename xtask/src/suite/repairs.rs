@@ -9,7 +9,13 @@ use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-checks!("repairs": every_kind_is_found_and_mended);
+checks!("repairs":
+    every_kind_is_found_and_mended,
+    what_is_his_is_made_as_him,
+    what_needs_his_code_is_advice,
+    his_extensions_and_functions_are_not_taken_over,
+    names_that_look_temporary,
+);
 
 const MADE: &str = include_str!("repairs/made.sql");
 const CHANGED: &str = include_str!("repairs/changed.sql");
@@ -74,7 +80,9 @@ fn every_kind_is_found_and_mended(a: &Arena) -> Result<()> {
 fn mend(admin: &Session, repair: &str) -> Result<()> {
     admin.run(repair)?;
     match repair.split_once(": ").filter(|_| repair.starts_with("--")) {
-        Some((advice, statement)) if advice.starts_with("-- If ") => admin.run(statement)?,
+        Some((advice, statement)) if advice.starts_with("-- If ") => {
+            admin.run(&statement.replace("\n-- ", "\n"))?
+        }
         Some((advice, statement)) if advice.starts_with("-- With the value") => {
             admin.run(&statement.replace("...", "hush-1"))?
         }
@@ -97,4 +105,116 @@ fn draw(a: &Arena) -> Result<Vec<String>> {
         all.extend(a.run(id, &query)?.into_iter().flatten().flatten());
     }
     Ok(all)
+}
+
+/// An ordinary role whose function fails for a superuser who is about to repair.
+const BOB: &str = "CREATE ROLE rep_bob; CREATE SCHEMA rep_b AUTHORIZATION rep_bob; CREATE SCHEMA rep_a;
+     GRANT USAGE ON SCHEMA rep_a TO rep_bob; SET ROLE rep_bob;
+     CREATE FUNCTION rep_b.who() RETURNS bool IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+       IF current_user <> 'rep_bob' AND current_setting('rep.unread', true) = 'on' THEN RAISE 'runs as %', current_user; END IF;
+       RETURN true; END $$;
+     CREATE DOMAIN rep_b.d AS int CHECK (rep_b.who()); CREATE TYPE rep_b.e AS ENUM ('a'); RESET ROLE";
+
+/// With him and what is `made`, node 2 is `changed`. The repair of each object begins as `expected`; none runs his
+/// function as somebody else, and with their advice they mend everything.
+fn proposes(a: &Arena, made: &str, changed: &str, expected: &[(&str, &str)]) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, &format!("{BOB}; {made}"))?;
+    let admin = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?.patience(PATIENCE);
+    admin.run(&format!("{changed}; SET search_path = pg_catalog"))?;
+    let find = "SELECT object, repair FROM mtm.compare_definitions()
+                WHERE concat(object, other_definition) ~ 'rep_[ab]'";
+    let mut found = admin.run(find)?;
+    let said = flat(&found);
+    let expected = expected.iter().map(|(object, begin)| format!("{object},{begin}"));
+    let mut wrong: Vec<String> = expected.filter(|line| !said.contains(line)).collect();
+    for _ in 0..ROUNDS {
+        for repair in found.iter().filter_map(|row| row[1].as_deref()) {
+            if let Err(error) = admin.run(&format!("SET LOCAL rep.unread = on; {repair}")) {
+                wrong.push(format!("{repair}: {error}"));
+            } else if !repair.starts_with("--") {
+                continue;
+            }
+            mend(&admin, repair).with_context(|| repair.to_owned())?;
+        }
+        found = admin.run(find)?;
+        if found.is_empty() {
+            break;
+        }
+    }
+    a.run(1, "DROP SCHEMA rep_a, rep_b CASCADE; DROP OWNED BY rep_bob; DROP ROLE rep_bob")?;
+    ensure!(wrong.is_empty() && found.is_empty(), "{wrong:#?} of {said}; left: {found:?}");
+    Ok(())
+}
+
+const AS_HIM: &str = "SELECT mtm.repair_definition('rep_bob'";
+const ADVICE: &str = "-- If you trust";
+
+/// Until a repair is given he can add a cast, or put another table in the place of a parent.
+fn what_is_his_is_made_as_him(a: &Arena) -> Result<()> {
+    proposes(
+        a,
+        "SET ROLE rep_bob; SET search_path = rep_b;
+         CREATE TABLE t(id int PRIMARY KEY, g bool GENERATED ALWAYS AS (length('a'::e::text) = 1 AND false) STORED);
+         CREATE FUNCTION said(e) RETURNS text IMMUTABLE RETURN CASE WHEN who() THEN 'y' END; CREATE CAST (e AS text) WITH FUNCTION said;
+         CREATE TABLE whole(id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF whole FOR VALUES IN (1);
+         CREATE TABLE u(id int PRIMARY KEY GENERATED ALWAYS AS IDENTITY); CREATE INDEX i ON u(id);
+         CREATE SEQUENCE q; CREATE TYPE pair AS (a d); CREATE TYPE span AS RANGE (SUBTYPE = int);
+         CREATE OPERATOR @@@ (FUNCTION = said, RIGHTARG = e); COMMENT ON TABLE u IS 'his'",
+        "SET search_path = rep_b; DROP TABLE t, part; DROP INDEX i; ALTER TABLE u ALTER id DROP IDENTITY;
+         DROP SEQUENCE q; DROP TYPE pair, span; DROP OPERATOR @@@ (NONE, e); COMMENT ON TABLE u IS NULL",
+        &["table rep_b.t", "table rep_b.part", "index rep_b.i", "sequence rep_b.q", "type rep_b.pair"]
+            .map(|object| (object, AS_HIM)),
+    )
+}
+
+/// It belongs to a superuser, and leads to his types, perhaps through others.
+fn what_needs_his_code_is_advice(a: &Arena) -> Result<()> {
+    proposes(
+        a,
+        "SET search_path = rep_a; CREATE TYPE pair AS (a rep_b.d); CREATE VIEW v AS SELECT '(1)'::pair;
+         CREATE TABLE t(id int PRIMARY KEY, b bool DEFAULT ('{1}'::rep_b.d[] IS NULL));
+         CREATE POLICY p ON t USING ('{1}'::rep_b.d[] IS NULL); GRANT TRIGGER ON t TO rep_bob;
+         CREATE DOMAIN own AS int CHECK (rep_b.who()); CREATE FUNCTION f(bool DEFAULT '{1}'::own[] IS NULL) RETURNS int RETURN 1;
+         CREATE TABLE u(id int PRIMARY KEY, c text); CREATE TABLE tame(id int PRIMARY KEY DEFAULT 1);
+         SET ROLE rep_bob; CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW WHEN ('{1}'::rep_b.d[] IS NULL)
+           EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+        "SET search_path = rep_a; DROP VIEW v; DROP POLICY p ON t; DROP TRIGGER g ON t; DROP FUNCTION f;
+         ALTER TABLE t ALTER b DROP DEFAULT; ALTER TABLE u ALTER c TYPE rep_b.e USING 'a';
+         ALTER TABLE tame ALTER id DROP DEFAULT; REVOKE ALL ON t FROM rep_bob",
+        &[
+            ("trigger g on rep_a.t", ADVICE),
+            ("policy p on rep_a.t", ADVICE),
+            ("view rep_a.v", ADVICE),
+            ("function rep_a.f(boolean)", ADVICE),
+            ("column rep_a.u.c", ADVICE),
+            ("default of column rep_a.tame.id", "ALTER"),
+            ("grant to rep_bob on table rep_a.t", "GRANT"),
+        ],
+    )
+}
+
+fn his_extensions_and_functions_are_not_taken_over(a: &Arena) -> Result<()> {
+    proposes(
+        a,
+        "CREATE FUNCTION rep_a.f() RETURNS int SECURITY DEFINER RETURN 1;
+         GRANT CREATE ON DATABASE mtm TO rep_bob; SET ROLE rep_bob; CREATE EXTENSION tcn SCHEMA rep_b",
+        "DROP EXTENSION tcn; ALTER FUNCTION rep_a.f OWNER TO rep_bob;
+         CREATE OR REPLACE FUNCTION rep_a.f() RETURNS int SECURITY DEFINER RETURN 2",
+        &[("extension tcn", ADVICE), ("owner of function rep_a.f()", ADVICE)],
+    )
+}
+
+fn names_that_look_temporary(a: &Arena) -> Result<()> {
+    proposes(
+        a,
+        r#"CREATE COLLATION rep_a."a pg_temp.b" (LOCALE = 'C'); CREATE TYPE rep_a."a pg_temp" AS ENUM ()"#,
+        r#"ALTER COLLATION rep_a."a pg_temp.b" OWNER TO rep_bob; COMMENT ON TYPE rep_a."a pg_temp" IS 'x'"#,
+        &[
+            (r#"collation rep_a."a pg_temp.b""#, ""),
+            (r#"comment on type rep_a."a pg_temp""#, "COMMENT"),
+        ],
+    )
 }

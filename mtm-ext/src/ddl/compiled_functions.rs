@@ -116,6 +116,8 @@ unsafe extern "C-unwind" fn hook(
 
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn may_begin(function: *const pg_sys::FmgrInfo) {
+    // Also where nobody has foreseen a call: for the cast of a key, or while a query is planned.
+    function_rights::refuse_left();
     // SAFETY: the server's argument.
     found_functions::check(unsafe { (*function).fn_oid }, CALLERS.with_borrow(Vec::is_empty));
 }

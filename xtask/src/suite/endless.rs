@@ -11,6 +11,7 @@ use std::time::Duration;
 
 checks!("endless":
     keep_nobody_waiting,
+    of_foreign_keys_are_left_to_workers,
     do_not_keep_a_node_out,
     indexes_that_cannot_be_built,
     checks_that_do_not_end,
@@ -289,4 +290,50 @@ fn settings_of_the_transaction(a: &Arena) -> Result<()> {
     }
     a.run(1, create)?;
     a.same("SELECT proconfig FROM pg_proc WHERE proname = 'e_set'").map(drop)
+}
+
+/// Everybody waits for a receiver. The server calls a cast to compare keys, and computes constants when it plans a check.
+fn of_foreign_keys_are_left_to_workers(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let client = a.on(1)?;
+    client.run(
+        "CREATE SCHEMA e_keys; SET search_path = e_keys;
+         CREATE FUNCTION tell(what text) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           RAISE LOG 'e_keys: % in %.', what, pg_backend_pid(); RETURN 1; END $$;
+         CREATE TYPE k AS ENUM ('1'); CREATE FUNCTION number(k) RETURNS int IMMUTABLE RETURN tell('cast');
+         CREATE CAST (k AS int) WITH FUNCTION number AS IMPLICIT;
+         CREATE TABLE one(id int PRIMARY KEY); INSERT INTO one VALUES (1);
+         CREATE TABLE many(id int PRIMARY KEY, one k REFERENCES one, n int); INSERT INTO many VALUES (1, '1', 0);
+         CREATE TABLE parent(id int PRIMARY KEY); INSERT INTO parent VALUES (1);
+         CREATE TABLE child(id int PRIMARY KEY, parent int REFERENCES parent);
+         CREATE STATISTICS counted ON (id + tell('statistics')) FROM child",
+    )?;
+    // After a slow transaction a receiver leaves all to workers for a while.
+    let tried =
+        "SELECT max(state_change) FROM pg_stat_activity WHERE backend_type = 'mtm-logrep-receiver'";
+    for change in ["UPDATE parent SET id = id + 1", "UPDATE many SET n = n + 1"] {
+        let before = a.ask(2, tried)?;
+        until("a receiver has tried it", SOON, || {
+            client.run(change)?;
+            Ok((a.ask(2, tried)? != before).then_some(()))
+        })?;
+    }
+    a.same("SELECT * FROM e_keys.parent, e_keys.many")?;
+    client.run("DROP SCHEMA e_keys CASCADE")?;
+    let receivers =
+        a.run(2, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'mtm-logrep-receiver'")?;
+    ensure!(!receivers.is_empty(), "node 2 has no receivers");
+    let log = std::fs::read(&a.cluster.node(2)?.log)?;
+    let log = String::from_utf8_lossy(&log);
+    let called = ["cast", "statistics"].map(|what| {
+        receivers
+            .iter()
+            .flatten()
+            .flatten()
+            .any(|pid| log.contains(&format!("e_keys: {what} in {pid}.")))
+    });
+    ensure!(called == [false; 2], "a receiver has called the cast, the statistics: {called:?}");
+    Ok(())
 }

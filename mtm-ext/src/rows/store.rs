@@ -4,14 +4,16 @@ use core::ptr::null_mut;
 
 use pgrx::pg_sys;
 
+use super::domains::{Domains, Unchecked};
+use super::invalidation::Stamp;
 use super::open_table::node;
 use super::send_plan::function_info;
 use crate::pg::parse::c_text;
-use crate::pg::rights;
+use crate::pg::{compat, rights};
 
 /// Stores rows that `record_out` has written, in UTF-8. No trigger runs, as none does when a table is rewritten.
-/// Functions in its indexes and constraints have the rights of its owner, and what these write themselves is
-/// written like anything else of his.
+/// Nor are they checked or their columns generated, unless the table [`is_altered`]. Functions have the rights of its
+/// owner, and what these write themselves is written like anything else of his.
 pub fn store(table: pg_sys::Oid, rows: &[Vec<u8>]) {
     // SAFETY: inside a transaction. As the server's own apply worker inserts rows; what is opened here is closed
     // here, and all memory is the executor's.
@@ -54,6 +56,10 @@ unsafe fn insert(
         pg_sys::getTypeInputInfo((*(*rel).rd_rel).reltype, &raw mut function, &raw mut io);
         let mut input = function_info(function, (*estate).es_query_cxt);
         let per_row = (*pg_sys::MakePerTupleExprContext(estate)).ecxt_per_tuple_memory;
+        let (checks, mut domains) = (is_altered((*rel).rd_id), Domains::default());
+        if !checks {
+            domains.add((*(*rel).rd_rel).reltype, &mut Stamp::begin(pg_sys::InvalidOid));
+        }
         for row in rows {
             pgrx::check_for_interrupts!();
             pg_sys::MemoryContextReset(per_row);
@@ -61,7 +67,10 @@ unsafe fn insert(
             let text = c_text(row);
             let encoding = pg_sys::pg_enc::PG_UTF8 as i32;
             let text = pg_sys::pg_any_to_server(text.as_ptr(), row.len() as i32, encoding);
-            let value = pg_sys::InputFunctionCall(&raw mut input, text, io, -1);
+            let value = {
+                let _unchecked = Unchecked::begin(&domains.found);
+                pg_sys::InputFunctionCall(&raw mut input, text, io, -1)
+            };
             let header = value.cast_mut_ptr::<pg_sys::HeapTupleHeaderData>();
             let mut tuple = pg_sys::HeapTupleData {
                 t_len: pgrx::varlena::varsize_any(header.cast()) as u32,
@@ -71,9 +80,28 @@ unsafe fn insert(
             pg_sys::ExecClearTuple(slot);
             pg_sys::heap_deform_tuple(&raw mut tuple, desc, (*slot).tts_values, (*slot).tts_isnull);
             pg_sys::ExecStoreVirtualTuple(slot);
-            pg_sys::ExecSimpleRelationInsert(relinfo, estate, slot);
+            if checks {
+                pg_sys::ExecSimpleRelationInsert(relinfo, estate, slot);
+            } else {
+                pg_sys::simple_table_tuple_insert(rel, slot);
+                compat::insert_index_entries(relinfo, slot, estate, None, null_mut());
+            }
             pg_sys::MemoryContextSwitchTo(before);
         }
         pg_sys::ExecClearTuple(slot);
+    }
+}
+
+/// Whether this transaction has changed the table: then other nodes' rows were written for another definition.
+///
+/// # Safety
+/// The table is open.
+unsafe fn is_altered(table: pg_sys::Oid) -> bool {
+    // SAFETY: an open table has its row in `pg_class`, which is released here.
+    unsafe {
+        let row = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, table.into());
+        let writer = (*(*row).t_data).t_choice.t_heap.t_xmin;
+        pg_sys::ReleaseSysCache(row);
+        pg_sys::TransactionIdIsCurrentTransactionId(writer)
     }
 }

@@ -17,6 +17,7 @@ checks!("unlogged":
     written_meanwhile,
     written_afterwards,
     rewritten_just_before,
+    rows_are_taken_as_they_are,
 );
 
 /// There SET UNLOGGED left all rows on all nodes.
@@ -205,4 +206,22 @@ fn with_the_owners_rights(a: &Arena) -> Result<()> {
     a.expect("SELECT id FROM u_owned", "1")?;
     // The comparison afterwards casts rows to text, as somebody else.
     a.run(1, "DROP TABLE u_owned CASCADE").map(drop)
+}
+
+/// They may be older than a constraint, or than the function of a generated column.
+fn rows_are_taken_as_they_are(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE DOMAIN u_number AS int; CREATE FUNCTION u_made(int) RETURNS int IMMUTABLE RETURN 1;
+         CREATE UNLOGGED TABLE u_old(id int PRIMARY KEY, n u_number[], g int GENERATED ALWAYS AS (u_made(id)) STORED)",
+    )?;
+    a.run(2, "INSERT INTO u_old VALUES (1, '{1}')")?;
+    a.run(
+        1,
+        "ALTER DOMAIN u_number ADD CHECK (VALUE > 1) NOT VALID; ALTER TABLE u_old ADD CHECK (id > 1) NOT VALID;
+         CREATE OR REPLACE FUNCTION u_made(int) RETURNS int IMMUTABLE RETURN 2",
+    )?;
+    a.run(1, "ALTER TABLE u_old SET LOGGED")?;
+    a.expect("SELECT * FROM u_old", "1,{1},1")?;
+    a.run(1, "DROP TABLE u_old; DROP DOMAIN u_number; DROP FUNCTION u_made").map(drop)
 }

@@ -114,7 +114,16 @@ unsafe extern "C-unwind" fn planner(
         if all || notify::concerns() {
             query_tree_walker(query, redirect, (&raw const all).cast_mut().cast(), 0);
         }
-        next_hook::plan(PREVIOUS, query, text, options, params)
+        next_hook::plan(PREVIOUS, query, text, allowed(options), params)
+    }
+}
+
+/// No parallel plans where functions are watched: only this process knows what they must not do.
+#[pgrx::pg_guard]
+extern "C-unwind" fn allowed(options: c_int) -> c_int {
+    match super::watched::are_watched() {
+        true => options & !pg_sys::CURSOR_OPT_PARALLEL_OK.cast_signed(),
+        false => options,
     }
 }
 

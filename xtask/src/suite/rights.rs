@@ -18,6 +18,7 @@ checks!("rights":
     remote_functions_as_their_caller,
     nothing_beside_remote_functions,
     settings_of_libraries,
+    functions_of_indexes_stay_in_their_process,
     functions_that_would_end_a_process,
     operators_and_roles_of_the_databases_owner,
 );
@@ -518,4 +519,22 @@ fn operators_and_roles_of_the_databases_owner(a: &Arena) -> Result<()> {
     result?;
     nobody_gained(&said(a, &since)?)?;
     a.expect("SELECT id FROM r_alice.r_path", "1")
+}
+
+/// A parallel worker would not know for whom it works, and what it must not do.
+fn functions_of_indexes_stay_in_their_process(a: &Arena) -> Result<()> {
+    let alice = alice(a, 1)?;
+    alice.run(
+        "CREATE FUNCTION r_within(pid int) RETURNS void PARALLEL SAFE LANGUAGE plpgsql AS $$ BEGIN
+           IF pid <> pg_backend_pid() THEN RAISE 'in a parallel worker'; END IF; END $$;
+         CREATE FUNCTION r_starts(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ DECLARE pid int := pg_backend_pid(); BEGIN
+           IF current_setting('session_replication_role') = 'replica' THEN
+             PERFORM set_config(name, 'on', true) FROM pg_settings WHERE name IN ('force_parallel_mode', 'debug_parallel_query');
+             PERFORM r_alice.r_within(pid);
+           END IF; RETURN id; END $$;
+         CREATE TABLE r_parallel(id int PRIMARY KEY); CREATE INDEX ON r_parallel(r_starts(id))",
+    )?;
+    alice.run("INSERT INTO r_parallel VALUES (1)")?;
+    a.expect("SELECT id FROM r_alice.r_parallel", "1")?;
+    a.run(1, "DROP TABLE r_alice.r_parallel").map(drop)
 }

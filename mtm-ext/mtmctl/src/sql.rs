@@ -150,8 +150,8 @@ impl Node {
     /// What leads a session into the database, where it is a new one.
     fn enters(&self) -> String {
         let Some(database) = &self.database else { return String::new() };
-        let name = database.replace('\\', "\\\\").replace('\'', "\\'").replace('"', "\"\"");
-        format!("\\connect -reuse-previous=on \"dbname='{name}'\"\n{SETTINGS}")
+        let name = dbname(database).replace('"', "\"\"");
+        format!("\\connect -reuse-previous=on \"{name}\"\n{SETTINGS}")
     }
 
     /// A psql that reads statements and writes rows of columns. Every session begins here.
@@ -195,6 +195,11 @@ impl Node {
         let rows = self.ask(sql, values)?;
         rows.into_iter().flatten().next().context("the server returned nothing")
     }
+}
+
+/// A database as PostgreSQL's programs are told of it. They take a bare name with `=` for a connection string.
+pub(crate) fn dbname(name: &str) -> String {
+    format!("dbname='{}'", name.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
 /// A running psql; it ends with this.

@@ -81,7 +81,8 @@ fn load_with(sides: &Sides, programs: &Path) -> Result<()> {
     let mut all = program("pg_dumpall");
     // What is said about roles may have lines of its own that look like statements.
     all.args(["--no-comments", "--no-security-labels"]);
-    all.arg("--roles-only").arg("-l").arg(sides.old.one("SELECT current_database()", &[])?);
+    let database = sides.old.one("SELECT current_database()", &[])?;
+    all.arg("--roles-only").arg("-l").arg(crate::sql::dbname(&database));
     if !is_superuser(&sides.old)? {
         all.arg("--no-role-passwords");
     }

@@ -158,7 +158,7 @@ fn await_answers(since_waits: &mut Option<Instant>, first: &Place) -> bool {
         // It is for waits for somebody's lock, not for answers.
         let waiting = LINKS.with_borrow(Links::waiting);
         let left = waiting
-            .and(timeouts::lock_us())
+            .and_then(|_| timeouts::lock_us())
             .map(|limit| limit.saturating_sub(now.since(*since_waits.get_or_insert(now))));
         if let (Some(node), Some(0)) = (waiting, left) {
             expire(node);

@@ -24,16 +24,21 @@ fn opposite_orders_of_one_node(a: &Arena) -> Result<()> {
     a.run(
         1,
         "CREATE TABLE w_order(id int PRIMARY KEY);
-        CREATE FUNCTION w_meet() RETURNS trigger LANGUAGE plpgsql SET multimaster.advisory_locks = off AS $$ BEGIN
-            PERFORM pg_advisory_xact_lock(new.id);
-            PERFORM pg_advisory_xact_lock(4711);
-            RETURN new;
+        CREATE FUNCTION w_meet(id int) RETURNS int LANGUAGE plpgsql IMMUTABLE SET multimaster.advisory_locks = off AS $$ BEGIN
+            IF current_setting('session_replication_role') = 'replica' THEN
+                PERFORM pg_advisory_xact_lock(id);
+                PERFORM pg_advisory_xact_lock(4711);
+            END IF;
+            RETURN id;
         END $$;
-        CREATE TRIGGER w_meet BEFORE INSERT ON w_order FOR EACH ROW EXECUTE FUNCTION w_meet();
-        ALTER TABLE w_order ENABLE REPLICA TRIGGER w_meet",
+        CREATE INDEX ON w_order(w_meet(id))",
     )?;
     let mut there = 0;
-    for round in 0..5 {
+    // Both have waited at their gates, and for long enough to give way at once. Whether both do is drawn by lot.
+    for round in 0..40 {
+        if there >= 3 {
+            break;
+        }
         let ids = [2 * round + 1, 2 * round + 2];
         // Who comes second on which node.
         let later = [(2, ids[1]), (3, ids[0])];
@@ -71,9 +76,9 @@ fn opposite_orders_of_one_node(a: &Arena) -> Result<()> {
             ensure!(is_retryable(error), "{error}");
         }
         let won = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
-        ensure!(won > 0, "none of them went on");
         there += won;
     }
+    ensure!(there >= 3, "only {there} went on");
     a.expect("SELECT count(*) FROM w_order", &there.to_string())
 }
 

@@ -123,6 +123,26 @@ pub fn status() -> NodeStatus {
     state().map_or(NodeStatus::Disabled, |state| state.status)
 }
 
+/// The same, after a donor's switch to a new generation. It recovers nothing then, and its clients only wait for a few
+/// flushes: nobody should take it out of a load balancer for that.
+pub fn lasting_status() -> NodeStatus {
+    const SWITCH_US: u64 = 500_000;
+    let start = proc::now();
+    loop {
+        let found = shmem::node(|shared| {
+            let node = shared.node()?;
+            let membership = node.membership();
+            Some((membership.status().0, membership.current().donors.contains(membership.node())))
+        });
+        match found {
+            Some((NodeStatus::Recovery, true)) if proc::now().since(start) < SWITCH_US => {}
+            _ => return found.map_or(NodeStatus::Disabled, |(status, _)| status),
+        }
+        proc::wait(None, Some(LOOK_US));
+        proc::check_interrupts();
+    }
+}
+
 /// What this server is if it is a standby of a node, or another copy, and what can become of it.
 pub fn copied() -> Option<(String, String)> {
     let header = shmem::header();

@@ -334,7 +334,7 @@ fn own_problems() -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut say =
         |level, what: String, advice: &str| problems.push(Problem::new(level, what, advice));
-    let status = cluster::status();
+    let status = cluster::lasting_status();
     if status != NodeStatus::Online {
         let reason = cluster::status_reason();
         let advice = if status == NodeStatus::Isolated { ISOLATED } else { "" };

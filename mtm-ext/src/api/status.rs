@@ -28,6 +28,7 @@ fn status() -> TableIterator<
     ),
 > {
     super::require_preload();
+    let status = cluster::lasting_status();
     let header = shmem::header();
     let me = header.me();
     let configured = header.configured_nodes();
@@ -39,7 +40,7 @@ fn status() -> TableIterator<
     });
     TableIterator::once((
         me.map(|node| i32::from(node.get())),
-        cluster::status().to_string(),
+        status.to_string(),
         numbers(peers),
         generation.map(|(generation, _)| generation.num.0 as i64),
         numbers(generation.map_or(NodeSet::EMPTY, |(generation, _)| generation.members)),

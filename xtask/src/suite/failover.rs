@@ -15,6 +15,7 @@ checks!("failover":
     one_frozen_under_load,
     all_killed_under_load,
     acknowledged_is_seen_after_all_were_killed,
+    who_is_online_after_a_restart_stays_so,
     away_for_long,
     killed_while_it_recovers,
     origin_killed_in_commit,
@@ -402,4 +403,36 @@ fn nobody_is_left_out_of_a_busy_machine(a: &Arena) -> Result<()> {
     ensure!(before == after, "generations: {before:?} before, {after:?} after");
     all_is_well(a, "f_busy")?;
     report.witness.check(a, "f_busy")
+}
+
+/// Restarted nodes are online in their old generation, and elect a new one a moment later.
+fn who_is_online_after_a_restart_stays_so(a: &Arena) -> Result<()> {
+    let round = || {
+        all_online(a)?;
+        let old = a.ask(1, "SELECT gen_num FROM mtm.status()")?;
+        let status = format!("SELECT status || ' ' || (gen_num > {old}) FROM mtm.status()");
+        a.cluster.each(crate::server::Server::kill)?;
+        a.cluster.each(crate::server::Server::start)?;
+        a.cluster.each(|server| {
+            let session = until("it is there", GO_ON_WITHIN, || {
+                super::failing::admin(a, server.id).map(Some)
+            })?;
+            let start = Instant::now();
+            // Without a pause: the switch takes milliseconds.
+            loop {
+                let said = session.one(&status)?;
+                ensure!(
+                    !said.starts_with("recovery") && start.elapsed() < BACK_WITHIN,
+                    "node {}: {said}",
+                    server.id
+                );
+                if said == "online true" {
+                    return Ok(());
+                }
+            }
+        })
+    };
+    // A node that starts much later than the others does have to recover.
+    round().or_else(|_| round()).or_else(|_| round())?;
+    all_online(a)
 }

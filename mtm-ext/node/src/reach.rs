@@ -1,6 +1,6 @@
-//! Which rows a transaction changes, or a statement reads, in three words (specs/adr/0123).
+//! Which rows a transaction changes, or a statement reads, in a few words (specs/adr/0123).
 //!
-//! Tables and keys share the 64 places of a set, so two may seem to meet that do not. Never the other way round.
+//! Tables share 64 places, and keys 256, so two may seem to meet that do not. Never the other way round.
 
 /// Rows of tables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -9,12 +9,13 @@ pub struct Reach {
     whole: u64,
     /// Tables of which it is only rows with one of the `keys`.
     by_key: u64,
-    keys: u64,
+    keys: [u64; 4],
 }
 
-/// The place of a number in a set.
-const fn place(number: u64) -> u64 {
-    1 << (number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 58)
+/// The place of a number in a set: its word if there are four, and its bit.
+const fn place(number: u64) -> (usize, u64) {
+    let mixed = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    ((mixed >> 56) as usize % 4, 1 << (mixed >> 58))
 }
 
 /// A number for a key that is no number.
@@ -25,14 +26,14 @@ pub fn of_bytes(key: &[u8]) -> u64 {
 
 impl Reach {
     /// No row.
-    pub const NONE: Self = Self { whole: 0, by_key: 0, keys: 0 };
+    pub const NONE: Self = Self { whole: 0, by_key: 0, keys: [0; 4] };
     /// All rows of all tables.
     pub const ALL: Self = Self::of_tables(u64::MAX);
 
     /// The set with this table.
     #[must_use]
     pub const fn table(table: u32) -> u64 {
-        place(table as u64)
+        place(table as u64).1
     }
 
     /// All rows of a set of tables.
@@ -44,25 +45,28 @@ impl Reach {
     /// The rows of a table whose key gives this number. Equal keys must give the same.
     #[must_use]
     pub const fn of_key(table: u32, key: u64) -> Self {
-        Self { whole: 0, by_key: Self::table(table), keys: place(key) }
+        let (mut keys, (word, bit)) = ([0; 4], place(key));
+        keys[word] = bit;
+        Self { whole: 0, by_key: Self::table(table), keys }
     }
 
     /// The rows of both.
     #[must_use]
-    pub const fn with(self, other: Self) -> Self {
+    pub fn with(self, other: Self) -> Self {
         Self {
             whole: self.whole | other.whole,
             by_key: self.by_key | other.by_key,
-            keys: self.keys | other.keys,
+            keys: core::array::from_fn(|word| self.keys[word] | other.keys[word]),
         }
     }
 
     /// Whether there may be a row that is in both.
     #[must_use]
-    pub const fn meets(self, other: Self) -> bool {
+    pub fn meets(self, other: Self) -> bool {
         self.whole & (other.whole | other.by_key) != 0
             || self.by_key & other.whole != 0
-            || self.by_key & other.by_key != 0 && self.keys & other.keys != 0
+            || self.by_key & other.by_key != 0
+                && self.keys.iter().zip(other.keys).any(|(mine, theirs)| mine & theirs != 0)
     }
 }
 
@@ -102,7 +106,7 @@ mod tests {
     #[test]
     fn few_other_keys_meet() {
         let met = (2..1000).filter(|key| Reach::of_key(7, 1).meets(Reach::of_key(7, *key))).count();
-        assert!(met < 30, "{met}");
+        assert!(met < 8, "{met}");
         assert!(!Reach::of_key(7, 1).meets(Reach::of_key(8, 1)));
     }
 }

@@ -382,7 +382,7 @@ fn tell_backend(
             wakes.procs.push(procno);
         }
         if decided {
-            wakes.procs.extend(state.groups.decided());
+            wakes.procs.extend(state.groups.decided(proc::now()));
         }
     }
 }

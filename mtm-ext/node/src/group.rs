@@ -5,7 +5,11 @@
 //!
 //! While the last one is being flushed, that costs nothing: the disk would not take the next one sooner. But on a slow disk
 //! who lets its next turn pass loses a whole flush. So there they leave whenever it is free.
+//!
+//! An announcement costs more processor time than a transaction in it. So where more sessions commit than there are processors,
+//! announcements are paced.
 
+use core::num::NonZeroU32;
 use mtm_core::Instant;
 
 /// So many announcements are under way before others gather.
@@ -15,6 +19,8 @@ pub const MOST: u32 = 32;
 /// Who gathers leaves after so long, in microseconds, whatever is under way: that may wait, through
 /// other nodes, for a lock of one that gathers.
 pub const PATIENCE_US: u64 = 1_000;
+/// Paced announcements follow each other after so long, divided by the number of processors.
+const PACE_US: u64 = 6_000;
 /// For a flush nobody waits longer: its process may stand still, or have failed before it.
 const FLUSH_US: u64 = 20_000;
 
@@ -37,8 +43,13 @@ struct Gathering {
 }
 
 /// Announcements that are under way, and who waits for the next one. Processes are named by numbers.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Groups {
+    processors: NonZeroU32,
+    /// How many transactions the last announcement had, and the one before.
+    sizes: [u32; 2],
+    /// When the next one is due, if they are paced.
+    due: Instant,
     under_way: u32,
     gathering: Option<Gathering>,
     /// Who has left last, and when, until its announcement is durable.
@@ -47,13 +58,33 @@ pub struct Groups {
     is_slow: bool,
 }
 
+impl Default for Groups {
+    fn default() -> Self {
+        Self::NONE
+    }
+}
+
 impl Groups {
     /// Nothing is under way.
-    pub const NONE: Self = Self { under_way: 0, gathering: None, flushing: None, is_slow: false };
+    pub const NONE: Self = Self::with_processors(NonZeroU32::MAX);
+
+    /// The same on a server with so many processors.
+    #[must_use]
+    pub const fn with_processors(processors: NonZeroU32) -> Self {
+        Self {
+            processors,
+            sizes: [0; 2],
+            due: Instant(0),
+            under_way: 0,
+            gathering: None,
+            flushing: None,
+            is_slow: false,
+        }
+    }
 
     /// A transaction wants to be announced.
     pub const fn arrive(&mut self, who: i32, now: Instant) -> Arrival {
-        let has_room = self.has_room();
+        let has_room = self.has_room(now);
         match &mut self.gathering {
             Some(gathering) if gathering.members < MOST => {
                 gathering.members += 1;
@@ -65,7 +96,7 @@ impl Groups {
             }
             // Others fill one already: it need not wait for them.
             Some(_) | None => {
-                self.depart(who, now);
+                self.depart(who, 1, now);
                 Arrival::Alone
             }
         }
@@ -77,33 +108,62 @@ impl Groups {
             Some(gathering) if gathering.leader == leader => {
                 let is_busy =
                     matches!(self.flushing, Some((_, since)) if now.since(since) < FLUSH_US);
-                let goes = self.may_leave(gathering)
-                    || !is_busy && now.since(gathering.since) >= PATIENCE_US;
+                let goes =
+                    self.may_leave(gathering, now) || !is_busy && self.is_impatient(gathering, now);
                 if goes {
                     self.gathering = None;
-                    self.depart(leader, now);
+                    self.depart(leader, gathering.members, now);
                 }
                 goes
             }
             // It is forgotten: nobody follows any more.
             _ => {
-                self.depart(leader, now);
+                self.depart(leader, 1, now);
                 true
             }
         }
     }
 
-    const fn depart(&mut self, who: i32, now: Instant) {
+    /// After how many microseconds a leader who may not leave asks again, unless it is woken.
+    #[must_use]
+    pub const fn patience_us(&self, now: Instant) -> u64 {
+        if self.is_early(now) { self.due.since(now) } else { PATIENCE_US }
+    }
+
+    const fn is_impatient(&self, gathering: Gathering, now: Instant) -> bool {
+        now.since(gathering.since) >= PATIENCE_US && !self.is_early(now)
+    }
+
+    /// Whether announcements are paced, and the next one is not due.
+    const fn is_early(&self, now: Instant) -> bool {
+        let gone = match self.under_way {
+            0 => return false,
+            1 => self.sizes[0],
+            more => self.sizes[0] + self.sizes[1] + (more - 2),
+        };
+        let waiting = match self.gathering {
+            Some(gathering) => gathering.members,
+            None => 1,
+        };
+        gone + waiting > self.processors.get() && now.0 < self.due.0
+    }
+
+    const fn depart(&mut self, who: i32, members: u32, now: Instant) {
+        self.sizes = [members, self.sizes[0]];
+        let pace_us = PACE_US / self.processors.get() as u64;
+        // No timer is finer.
+        self.due = if pace_us >= PATIENCE_US { now.plus_us(pace_us) } else { Instant(0) };
         self.under_way += 1;
         self.flushing = Some((who, now));
     }
 
-    const fn has_room(&self) -> bool {
-        self.under_way < UNDER_WAY || self.is_slow && self.flushing.is_none()
+    const fn has_room(&self, now: Instant) -> bool {
+        !self.is_early(now)
+            && (self.under_way < UNDER_WAY || self.is_slow && self.flushing.is_none())
     }
 
-    const fn may_leave(&self, gathering: Gathering) -> bool {
-        self.has_room() || gathering.members >= MOST
+    const fn may_leave(&self, gathering: Gathering, now: Instant) -> bool {
+        self.has_room(now) || gathering.members >= MOST
     }
 
     /// The announcement of this process is durable. Returns the leader who may leave for that.
@@ -115,7 +175,7 @@ impl Groups {
             _ => return None,
         }
         match self.gathering {
-            Some(gathering) if self.has_room() || now.since(gathering.since) >= PATIENCE_US => {
+            Some(gathering) if self.has_room(now) || self.is_impatient(gathering, now) => {
                 Some(gathering.leader)
             }
             _ => None,
@@ -146,10 +206,10 @@ impl Groups {
     }
 
     /// One that was under way is decided, or over. Returns the leader who may leave for that.
-    pub const fn decided(&mut self) -> Option<i32> {
+    pub const fn decided(&mut self, now: Instant) -> Option<i32> {
         self.under_way = self.under_way.saturating_sub(1);
         match self.gathering {
-            Some(gathering) if self.may_leave(gathering) => Some(gathering.leader),
+            Some(gathering) if self.may_leave(gathering, now) => Some(gathering.leader),
             _ => None,
         }
     }
@@ -166,7 +226,7 @@ mod tests {
         let mut groups = Groups::NONE;
         for _ in 0..5 {
             assert_eq!(groups.arrive(1, Instant(0)), Arrival::Alone);
-            assert_eq!(groups.decided(), None);
+            assert_eq!(groups.decided(Instant(8)), None);
         }
     }
 
@@ -177,7 +237,7 @@ mod tests {
         assert_eq!(groups.arrive(3, Instant(5)), Arrival::Leads);
         assert_eq!(groups.arrive(4, Instant(6)), Arrival::Follows(3));
         assert!(!groups.leave(3, Instant(7)));
-        assert_eq!(groups.decided(), Some(3));
+        assert_eq!(groups.decided(Instant(8)), Some(3));
         assert!(groups.leave(3, Instant(8)));
         assert_eq!(groups.flushed(3, Instant(9)), None);
         assert_eq!(groups.arrive(5, Instant(9)), Arrival::Leads, "two are under way again");
@@ -212,12 +272,28 @@ mod tests {
         assert_eq!(groups.arrive(5, Instant(6_100)), Arrival::Alone);
     }
 
+    #[test]
+    fn more_sessions_than_processors_are_paced() {
+        let mut groups = Groups::with_processors(NonZeroU32::new(2).unwrap());
+        assert_eq!([1, 2].map(|who| groups.arrive(who, Instant(0))), [Arrival::Alone; 2]);
+        assert_eq!(groups.flushed(2, Instant(1)), None);
+        assert_eq!(
+            [3, 4].map(|who| groups.arrive(who, Instant(5))),
+            [Arrival::Leads, Arrival::Follows(3)]
+        );
+        assert_eq!(groups.decided(Instant(8)), None, "three sessions commit");
+        assert!(!groups.leave(3, Instant(5 + PATIENCE_US)));
+        let due = Instant(8 + groups.patience_us(Instant(8)));
+        assert!({ groups }.leave(3, due), "what is under way may wait for them");
+        assert_eq!(groups.decided(Instant(9 + PATIENCE_US)), Some(3), "nothing is under way");
+    }
+
     proptest! {
         /// Whatever happens, everybody who gathers has a leader that can leave, and nothing is
         /// counted for ever.
         #[test]
-        fn nobody_is_left_behind(steps in proptest::collection::vec((0u8..6, 0i32..40), 1..200)) {
-            let mut groups = Groups::NONE;
+        fn nobody_is_left_behind(steps in proptest::collection::vec((0u8..6, 0i32..40), 1..200), processors in 1u32..9) {
+            let mut groups = Groups::with_processors(NonZeroU32::new(processors).unwrap());
             let (mut under_way, mut now) = (0u32, 0);
             let mut led: BTreeMap<i32, BTreeSet<i32>> = BTreeMap::new();
             for (step, who) in steps {
@@ -240,7 +316,7 @@ mod tests {
                     }
                     3 if under_way > 0 => {
                         under_way -= 1;
-                        if let Some(leader) = groups.decided() {
+                        if let Some(leader) = groups.decided(Instant(now)) {
                             prop_assert!(led.contains_key(&leader));
                             prop_assert!(groups.clone().leave(leader, Instant(now)));
                         }
@@ -262,7 +338,7 @@ mod tests {
                 under_way += 1;
             }
             for _ in 0..under_way {
-                groups.decided();
+                groups.decided(Instant(8));
             }
             prop_assert_eq!((groups.under_way, groups.gathering), (0, None));
         }

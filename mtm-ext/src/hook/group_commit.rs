@@ -15,7 +15,7 @@ use crate::{guc, machine};
 use core::cell::{Cell, RefCell};
 use mtm_core::{Gid, LocalXid, Lsn};
 use mtm_node::Input;
-use mtm_node::group::{Arrival, PATIENCE_US};
+use mtm_node::group::Arrival;
 use pgrx::{PgSqlErrorCode, ereport};
 
 thread_local! {
@@ -64,7 +64,8 @@ pub(super) fn decide(xid: LocalXid) -> Lsn {
 
 /// What a leader does next.
 enum Turn {
-    Wait,
+    /// For so many microseconds at most.
+    Wait(u64),
     Leave(Vec<u32>),
     /// An older transaction has come, and leads.
     Follow,
@@ -86,12 +87,12 @@ fn lead(xid: LocalXid) -> Option<Lsn> {
                 state.groups.disperse(proc::my_procno());
                 Turn::GiveUp
             } else {
-                Turn::Wait
+                Turn::Wait(state.groups.patience_us(proc::now()))
             }
         });
         match turn {
             // It may follow by now.
-            Turn::Wait => wait(PATIENCE_US),
+            Turn::Wait(us) => wait(us),
             Turn::Leave(followers) => break followers,
             Turn::Follow => {
                 LEADS.set(false);

@@ -336,3 +336,9 @@ pub fn terminate_pid(pid: i32) {
         unsafe { libc::kill(pid, libc::SIGTERM) };
     }
 }
+
+/// How many processors this server may use; many if that is not known.
+pub fn processors() -> core::num::NonZeroU32 {
+    let found = std::thread::available_parallelism().ok().and_then(|n| n.try_into().ok());
+    found.unwrap_or(core::num::NonZeroU32::MAX)
+}

@@ -233,7 +233,10 @@ unsafe fn format_memory(shared: &Shared) {
         core::ptr::write(&raw mut header.identity, None);
         core::ptr::write(&raw mut header.keeping, Keeping::NONE);
         core::ptr::write(&raw mut header.pause, Pause::NONE);
-        core::ptr::write(&raw mut header.groups, Groups::NONE);
+        core::ptr::write(
+            &raw mut header.groups,
+            Groups::with_processors(crate::pg::proc::processors()),
+        );
         for peer in &header.peers {
             peer.receiver.store(NO_PROC, Ordering::Relaxed);
             peer.line.store(NO_PROC, Ordering::Relaxed);

@@ -410,7 +410,7 @@ impl NodeState {
         let Backend { under_way, listens, emits, of_nodes, changes, .. } = self.backends[at];
         let changes = changes.filter(|_| gid.is_some());
         if under_way && gid.is_none() {
-            self.groups.decided();
+            self.groups.decided(proc::now());
         }
         let under_way = under_way && gid.is_some();
         self.backends[at] =

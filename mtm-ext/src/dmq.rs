@@ -43,19 +43,29 @@ pub fn send_peer(nodes: NodeSet, message: &PeerMessage) {
         let refusal = Refusal { sqlstate: why.sqlstate, message, detail };
         return send_wire(nodes, &Wire::Refused(*gid, refusal));
     }
+    match message {
+        PeerMessage::Decided(gid, _) if shmem::header().me() == Some(gid.origin) => {
+            send_outcome(nodes, &Wire::Peer(*message));
+        }
+        _ => send_wire(nodes, &Wire::Peer(*message)),
+    }
+}
+
+/// The same for the outcome of one of this node's own transactions.
+pub fn send_outcome(nodes: NodeSet, message: &Wire<'_>) {
+    let bytes = encoded(message);
+    send_bytes(nodes.iter().filter(|node| !offer(*node, &bytes)).collect(), &bytes);
+}
+
+/// The same for a message that nobody waits for: it leaves with the sender's next one, or when that is woken.
+pub fn send_later(nodes: NodeSet, message: &PeerMessage) {
     let bytes = encoded(&Wire::Peer(*message));
-    let by_line = |node: &NodeId| offer(*node, message, &bytes);
-    let others = nodes.iter().filter(|node| !by_line(node)).collect();
-    send_bytes(others, &bytes);
+    nodes.iter().for_each(|node| push(node, &bytes));
 }
 
 /// Offers a message for `node` to its receiver's line to this node: outcomes of this node's own
 /// transactions travel on it. `false` if it must go another way.
-fn offer(node: NodeId, message: &PeerMessage, bytes: &[u8]) -> bool {
-    let PeerMessage::Decided(gid, _) = message else { return false };
-    if shmem::header().me() != Some(gid.origin) {
-        return false;
-    }
+fn offer(node: NodeId, bytes: &[u8]) -> bool {
     let server = shmem::peer(node).line.load(Ordering::Acquire);
     if server == proc::NO_PROC || shmem::produce_line(node, |ring| ring.push(bytes)).is_err() {
         return false;
@@ -83,12 +93,21 @@ fn send_bytes(nodes: NodeSet, bytes: &[u8]) {
             continue;
         }
         woken = true;
-        if shmem::peer(node).link_up.load(Ordering::Acquire) != 0 {
-            // A full ring means a peer that does not read; it will be found disconnected.
-            let _ = shmem::produce(node, |ring| ring.push(bytes));
-        }
+        push(node, bytes);
     }
     if woken {
-        proc::wake(shmem::header().sender.load(Ordering::Acquire));
+        wake_sender();
     }
+}
+
+fn push(node: NodeId, bytes: &[u8]) {
+    if shmem::peer(node).link_up.load(Ordering::Acquire) != 0 {
+        // A full ring means a peer that does not read; it will be found disconnected.
+        let _ = shmem::produce(node, |ring| ring.push(bytes));
+    }
+}
+
+/// Lets leave what the sender was given.
+pub fn wake_sender() {
+    proc::wake(shmem::header().sender.load(Ordering::Acquire));
 }

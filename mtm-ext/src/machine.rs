@@ -13,15 +13,16 @@
 
 use crate::pg::proc;
 use crate::pg::shmem::{self, Backend, NodeState};
-use crate::transaction::prepare_reservation;
 use crate::transaction::wal_records::LogRecord;
+use crate::transaction::{prepare_reservation, snapshot};
 use crate::{cluster, dmq, pause};
 use core::sync::atomic::Ordering;
-use mtm_core::{Gid, LocalXid, Machine, Outbox};
+use mtm_core::{Gid, LocalXid, Machine, NodeSet, Outbox};
 use mtm_generations::Input as Generation;
 use mtm_logrep::journal::ParallelSafe;
 use mtm_node::protocol::Protocol;
 use mtm_node::user::{Obstacle, Operation};
+use mtm_node::wire::Wire;
 use mtm_node::{Effect, Input, Node, PeerMessage, Role};
 use mtm_paxos::commit::Decree;
 use std::collections::VecDeque;
@@ -119,6 +120,7 @@ fn run(
     while let Some(input) = inputs.pop_front() {
         let mut out = Outbox::new();
         let mut wakes = Wakes::default();
+        let mut unawaited = None;
         let step = shmem::node(|state| {
             if let Some(before) = before.take()
                 && !before(state)
@@ -148,6 +150,7 @@ fn run(
                 shmem::header().serving_until_us.store(0, Ordering::Release);
             }
             route(state, input, out.as_slice(), finisher, &mut wakes);
+            unawaited = unawaited_in(state, input, out.as_slice());
             if now_online {
                 // Who waits for that may acknowledge its commit now.
                 wake_waiting(state, &mut wakes);
@@ -170,7 +173,7 @@ fn run(
         };
         for effect in out.drain() {
             match effect {
-                Effect::Send { to, message } => dmq::send_peer(to, &message),
+                Effect::Send { to, message } => send(to, &message, unawaited),
                 Effect::WriteAbort(gid) => {
                     log_abort_accepted(&gid);
                     inputs.push_back(Input::AbortDurable(gid));
@@ -197,6 +200,38 @@ fn run(
         }
     }
     mine
+}
+
+/// The transaction that is told or seen in this step, if its client waits for no other node's commit.
+fn unawaited_in(state: &mut NodeState, input: Input, effects: &[Effect]) -> Option<Gid> {
+    if let Input::Visible(gid) = input {
+        return state.notes.get_mut(&gid)?.unawaited.then_some(gid);
+    }
+    effects.iter().find_map(|effect| {
+        let Effect::WriteCommit(gid) = effect else { return None };
+        let (_, tables) = state.backend_of(gid)?.1.changes?;
+        (tables != snapshot::ALL && cluster::writes(Protocol::THIRD)).then_some(*gid)
+    })
+}
+
+fn send(to: NodeSet, message: &PeerMessage, unawaited: Option<Gid>) {
+    match *message {
+        PeerMessage::Decided(gid, Decree::Commit) if unawaited == Some(gid) => {
+            dmq::send_outcome(to, &Wire::Unawaited(gid))
+        }
+        PeerMessage::Committed(gid) if unawaited == Some(gid) => dmq::send_later(to, message),
+        _ => dmq::send_peer(to, message),
+    }
+}
+
+/// Notes what [`Wire::Unawaited`] says beside the message that it means, and returns that.
+pub fn unawaited(gid: Gid) -> PeerMessage {
+    shmem::node(|state| {
+        if let Some(note) = state.notes.get_mut(&gid) {
+            note.unawaited = true;
+        }
+    });
+    PeerMessage::Decided(gid, Decree::Commit)
 }
 
 /// Whether all members are ONLINE in this node's generation.

@@ -14,6 +14,7 @@
 //! | `A` | advisory locks (from protocol 3 on) | [`AdvisoryMessage`] |
 //! | `Q` | to a transaction's origin: whose is it? (from protocol 3 on) | the gid |
 //! | `N` | the answer to that | the gid, the application's name |
+//! | `U` | a commit whose client waits for no other node (from protocol 3 on) | the gid |
 //! | `W` | to a transaction's origin: it waits for a lock here | the gid, microseconds (8 bytes) |
 
 use crate::advisory::AdvisoryMessage;
@@ -32,6 +33,7 @@ const HEARD: u8 = b'H';
 const LOCK_WAIT: u8 = b'W';
 const ROW_LOCK: u8 = b'K';
 const ADVISORY: u8 = b'A';
+const UNAWAITED: u8 = b'U';
 const WHOSE: u8 = b'Q';
 const APPLICATION: u8 = b'N';
 
@@ -44,6 +46,8 @@ pub enum Wire<'a> {
     Peer(PeerMessage),
     /// Means [`PeerMessage::Refused`], and says why.
     Refused(Gid, Refusal<'a>),
+    /// Means [`PeerMessage::Decided`] with commit, and that nobody waits for the answer.
+    Unawaited(Gid),
     /// A sign of life: the end of the sender's flushed log, and its own clock.
     Alive(Lsn, Instant),
     /// The answer to the sign of life that was sent then, and for how long the receiver may rely on
@@ -107,6 +111,10 @@ impl<'a> Wire<'a> {
                 out.push(ADVISORY);
                 message.encode(out);
             }
+            Self::Unawaited(gid) => {
+                out.push(UNAWAITED);
+                gid.encode(&mut Writer::new(out));
+            }
             Self::Whose(gid) => {
                 out.push(WHOSE);
                 gid.encode(&mut Writer::new(out));
@@ -159,13 +167,13 @@ impl<'a> Wire<'a> {
             }
             ROW_LOCK => Self::RowLock(LockMessage::decode(rest)?),
             ADVISORY => Self::Advisory(AdvisoryMessage::decode(rest)?),
-            WHOSE | APPLICATION => {
+            UNAWAITED | WHOSE | APPLICATION => {
                 let mut r = Reader::new(rest);
                 let gid = Gid::decode(&mut r)?;
-                let message = if channel == WHOSE {
-                    Self::Whose(gid)
-                } else {
-                    Self::Application(gid, short(&mut r)?)
+                let message = match channel {
+                    UNAWAITED => Self::Unawaited(gid),
+                    WHOSE => Self::Whose(gid),
+                    _ => Self::Application(gid, short(&mut r)?),
                 };
                 r.finish()?;
                 message
@@ -254,7 +262,8 @@ mod tests {
             6 => Wire::Peer(PeerMessage::AskReport(gid, num)),
             7 => Wire::Peer(PeerMessage::Refused(gid)),
             8 => Wire::Refused(gid, refusal),
-            9 if num.0 % 2 == 0 => Wire::Whose(gid),
+            9 if num.0 % 3 == 0 => Wire::Whose(gid),
+            9 if num.0 % 3 == 1 => Wire::Unawaited(gid),
             9 => Wire::Application(gid, &parts.texts.0),
             10 => Wire::Alive(Lsn(gid.xid.0), Instant(num.0)),
             11 => Wire::Generation(generations::Message::Released(num)),
@@ -327,7 +336,7 @@ mod tests {
         }
 
         #[test]
-        fn what_reads_encodes_to_the_same_bytes(bytes: Vec<u8>, channel in "[GPRLHWKAQN]") {
+        fn what_reads_encodes_to_the_same_bytes(bytes: Vec<u8>, channel in "[GPRLHWKAQNU]") {
             let sent = [channel.as_bytes(), &bytes].concat();
             for sent in [sent, bytes] {
                 if let Ok(message) = Wire::decode(&sent) {
@@ -363,8 +372,9 @@ mod tests {
             first(Wire::Advisory(AdvisoryMessage::Freed)),
             first(Wire::Whose(gid)),
             first(Wire::Application(gid, "psql")),
+            first(Wire::Unawaited(gid)),
         ];
-        assert_eq!(all, *b"GPRLHWKAQN");
+        assert_eq!(all, *b"GPRLHWKAQNU");
         assert!(Wire::decode(b"").is_err() && Wire::decode(b"x").is_err());
     }
 

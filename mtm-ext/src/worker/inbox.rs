@@ -158,6 +158,7 @@ pub fn take(from: NodeId, message: &Wire<'_>) {
             machine::generation(Generation::Message { from, message: *message });
         }
         Wire::Peer(message) => peer_message(from, *message),
+        Wire::Unawaited(gid) => peer_message(from, machine::unawaited(*gid)),
         Wire::Refused(gid, refusal) => refused(from, gid, refusal),
         Wire::Alive(lsn, at) => {
             shmem::peer(from).log_end.store(lsn.0, Ordering::Release);

@@ -11,11 +11,11 @@
 //! generation changes, and when the process ends.
 
 use super::finish_prepared;
-use crate::machine;
 use crate::pg::shmem::{self, NodeState};
 use crate::pg::{bgworker, proc, wal, walwake, xact};
 use crate::transaction::wal_records::LogRecord;
 use crate::transaction::{commit_record, notify, prepared};
+use crate::{dmq, machine};
 use core::cell::{Cell, RefCell};
 use core::panic::AssertUnwindSafe;
 use mtm_core::{Gid, Instant, Lsn};
@@ -32,6 +32,8 @@ const SOON_US: u64 = 20_000;
 thread_local! {
     /// The transaction that this process keeps open, and since when.
     static KEPT: Cell<Option<(Gid, Instant)>> = const { Cell::new(None) };
+    /// Since when the sender has news of commits from this process, and was not woken for them.
+    static UNSENT: Cell<Option<Instant>> = const { Cell::new(None) };
     /// What sessions that listen hear when it is committed.
     static NOTIFICATIONS: RefCell<Notifications> = RefCell::default();
     /// Committed here and seen, not known to be durable yet: where their records end, since when.
@@ -70,7 +72,8 @@ pub fn patience_us() -> Option<u64> {
     let now = proc::now();
     let kept = KEPT.get().map(|(_, since)| PATIENCE_US.saturating_sub(now.since(since)));
     let seen = SEEN.with_borrow(|seen| seen.front().map(|(_, _, since)| *since));
-    let seen = seen.map(|since| SOON_US.saturating_sub(now.since(since)));
+    let seen =
+        seen.into_iter().chain(UNSENT.get()).map(|since| SOON_US.saturating_sub(now.since(since)));
     kept.into_iter().chain(seen).min().map(|us| us.max(1000))
 }
 
@@ -185,6 +188,7 @@ fn end(gid: &Gid, commit: bool) {
     machine::feed_after(Input::Visible(*gid), |state| {
         if let Some(note) = state.notes.get_mut(gid) {
             note.seen = end.0;
+            UNSENT.set(UNSENT.get().or_else(|| note.unawaited.then(proc::now)));
         }
     });
     SEEN.with_borrow_mut(|seen| seen.push_back((*gid, end, proc::now())));
@@ -230,8 +234,12 @@ fn prepare(gid: &Gid) {
     finish_prepared::unless_taken(gid);
 }
 
-/// Notes as finished what has become durable; makes it so when that is due.
+/// Notes as finished what has become durable; makes it so, and lets its origin hear of it, when that is due.
 fn note_durable(now: bool) {
+    if UNSENT.get().is_some_and(|since| now || proc::now().since(since) >= SOON_US) {
+        UNSENT.set(None);
+        dmq::wake_sender();
+    }
     let newest = SEEN.with_borrow(|seen| {
         let (_, _, since) = seen.front()?;
         let due = now || proc::now().since(*since) >= SOON_US;

@@ -205,6 +205,7 @@ pub fn turn(set: Option<&WaitSet>) {
     for bytes in messages {
         match Wire::decode(&bytes) {
             Ok(Wire::Peer(message)) => take(from, message),
+            Ok(Wire::Unawaited(gid)) => take(from, machine::unawaited(gid)),
             Ok(message) => inbox::take(from, &message),
             Err(error) => {
                 pgrx::log!("multimaster: malformed message from node {from}: {error}");

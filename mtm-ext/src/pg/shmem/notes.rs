@@ -251,6 +251,8 @@ pub struct Note {
     /// It is committed and seen, and durable when the log is flushed up to here. 0 otherwise. Any
     /// process may note it as finished then.
     pub seen: u64,
+    /// Its origin has said that nobody waits to hear of its commit here.
+    pub unawaited: bool,
     /// When its origin said last that it is undecided.
     pub undecided: Instant,
     /// Its number in this server, and the rows that it changes, once it may be promised.
@@ -267,6 +269,7 @@ impl Note {
             lost_over: None,
             open: 0,
             seen: 0,
+            unawaited: false,
             undecided: Instant(0),
             changes: None,
         }

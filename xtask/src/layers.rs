@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 9] = [
+const ON_NEWEST: [&str; 10] = [
     "commit::",
     "schema::",
     "rights::",
@@ -57,6 +57,7 @@ const ON_NEWEST: [&str; 9] = [
     "failover::",
     "replay::",
     "newer::",
+    "optimistic::",
     "large_stream::schema",
 ];
 

@@ -16,12 +16,14 @@
 //! Everything lies in shared memory of a fixed size: one [`Place`] for each process.
 
 mod message;
+mod optimistic;
 mod proxies;
 
 pub use message::LockMessage;
 pub use proxies::{Awaiting, Locker, Met, Proxy, table_bit};
 
 use mtm_core::{Instant, NodeId, NodeSet};
+use optimistic::{Stripes, closed_by};
 use proxies::Part;
 
 /// A row, by hashes that are the same on all nodes.
@@ -220,6 +222,8 @@ struct Wanted {
     missing: NodeSet,
     /// Who has asked for rows of the table meanwhile: what they gave away before is void.
     asked: NodeSet,
+    /// The stripes of these rows.
+    closed: u64,
     /// Who has said that one of its transactions is in the way.
     busy: NodeSet,
     /// The strongest way in which one of these has the row, and does not only wait for it.
@@ -232,7 +236,7 @@ struct Wanted {
 impl Wanted {
     const fn new(request: Request, missing: NodeSet, others: NodeSet) -> Self {
         let (asked, busy, searches) = (NodeSet::EMPTY, NodeSet::EMPTY, Searches::NONE);
-        Self { request, missing, asked, busy, behind: None, searches, others }
+        Self { request, missing, asked, closed: 0, busy, behind: None, searches, others }
     }
 
     /// Whether another request need not wait for this one, since it goes with the locks that this one waits for.
@@ -249,13 +253,16 @@ impl Wanted {
 pub struct Place {
     /// How many rows it has locked.
     count: u32,
+    /// The first of them is an optimistic lock.
+    is_optimistic: bool,
     wanted: Option<Wanted>,
     tables: Part,
 }
 
 impl Place {
     /// No locks.
-    pub const FREE: Self = Self { count: 0, wanted: None, tables: Part::NONE };
+    pub const FREE: Self =
+        Self { count: 0, is_optimistic: false, wanted: None, tables: Part::NONE };
 
     const fn is_full(&self) -> bool {
         self.count as usize == MOST_ROWS
@@ -269,11 +276,12 @@ struct Table {
     free: [NodeSet; 4],
     /// For each, when one of this node's transactions wanted a row so.
     used: [Instant; 4],
+    stripes: Stripes,
 }
 
 impl Table {
     const fn new(name: u64) -> Self {
-        Self { name, free: [NodeSet::EMPTY; 4], used: [Instant(0); 4] }
+        Self { name, free: [NodeSet::EMPTY; 4], used: [Instant(0); 4], stripes: Stripes::CLOSED }
     }
 
     /// This node may lock rows so from now on: it has to be asked for all that does not go with that.
@@ -469,6 +477,7 @@ impl LockManager<'_> {
         let place = &mut self.places[at];
         place.wanted = None;
         place.count = place.count.min(keeps);
+        place.is_optimistic &= keeps > 0;
         if self.shared.n_waiting > 0 {
             self.answer_waiting(answer);
         }
@@ -483,7 +492,7 @@ impl LockManager<'_> {
                 // The table is given away with the answer to a new request only: there it is certain that
                 // the one who asks knows of everything that this node asked before.
                 let ticket = request.ticket;
-                answer(ticket.node, LockMessage::Granted { ticket, table: None });
+                answer(ticket.node, LockMessage::Granted { ticket, table: None, stripes: 0 });
             }
         }
     }
@@ -526,6 +535,8 @@ impl LockManager<'_> {
         let (ticket, row) = (request.ticket, request.row);
         self.shared.clock = self.shared.clock.max(ticket.clock);
         self.shared.table(row.table).taken_by(ticket.node, request.strength);
+        let closed = closed_by(row, request.strength);
+        self.shared.table(row.table).stripes.close(ticket.node, closed);
         let passed = self.let_pass(&request);
         if self.is_taken(&request) {
             self.remember(request, now);
@@ -534,13 +545,15 @@ impl LockManager<'_> {
             let table = self.spare(row.table, now);
             if let Some(strength) = table {
                 self.shared.table(row.table).taken_by(ticket.node, strength);
+                self.shared.table(row.table).stripes.give_away(ticket.node, strength);
             }
-            send(LockMessage::Granted { ticket, table });
+            send(LockMessage::Granted { ticket, table, stripes: self.open_for(&request) });
         }
         for wanted in self.places.iter_mut().filter_map(|place| place.wanted.as_mut()) {
             let mine = wanted.request;
             if mine.row.table == row.table {
                 wanted.asked.insert(ticket.node);
+                wanted.closed |= closed;
             }
             // It was not asked, since it had given the table away. Now it goes first.
             if request.comes_before(&mine) && wanted.missing.insert(ticket.node) {
@@ -593,11 +606,15 @@ impl LockManager<'_> {
         if let LockMessage::Busy(_, held) = *answer {
             wanted.behind = wanted.behind.max(held);
         }
-        let LockMessage::Granted { table, .. } = *answer else {
+        let name = wanted.request.row.table;
+        let LockMessage::Granted { table, stripes, .. } = *answer else {
+            if wanted.busy.is_empty() {
+                self.shared.table(name).stripes.conflict();
+            }
             return wanted.busy.insert(from).then_some(at);
         };
         wanted.missing.remove(from);
-        let name = wanted.request.row.table;
+        self.shared.table(name).stripes.open(from, stripes & !wanted.closed);
         let done = wanted.missing.is_empty();
         if let Some(strongest) = table.filter(|_| !wanted.asked.contains(from)) {
             for free in &mut self.shared.table(name).free[..=strongest as usize] {

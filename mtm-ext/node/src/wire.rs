@@ -286,9 +286,11 @@ mod tests {
             (13, _) if xid.0 % 5 == 0 => LockMessage::Gone(ticket),
             (13, _) if xid.0 % 5 == 1 => LockMessage::StepBack(ticket),
             (13, _) => LockMessage::Busy(ticket, has),
-            (14, _) => {
-                LockMessage::Granted { ticket, table: Strength::from_number(xid.0 as u8 % 5) }
-            }
+            (14, _) => LockMessage::Granted {
+                ticket,
+                table: Strength::from_number(xid.0 as u8 % 5),
+                stripes: xid.0,
+            },
             (_, 0) => LockMessage::Chase(search, request),
             _ if xid.0 % 4 == 0 => LockMessage::ChaseSteps(search),
             _ if xid.0 % 4 == 2 => LockMessage::ChaseLocker(search, ticket),

@@ -31,6 +31,8 @@ struct Client {
     /// What is left of its transaction; the last one is the next.
     wants: Vec<(Row, Strength)>,
     has: Vec<(Row, Strength)>,
+    /// It is a single update, which may be optimistic.
+    is_single: bool,
     left: u32,
     /// When it did something last.
     since: u64,
@@ -54,6 +56,10 @@ struct World {
     lossy: bool,
     /// How many of a hundred locks are those of foreign keys, whatever else is drawn.
     refers: u64,
+    /// How many of a hundred transactions are single updates.
+    singles: u64,
+    /// How often two optimistic ones had the same row.
+    conflicts: u32,
     deadlocks: u32,
     /// How often one who waited was passed.
     passed: u32,
@@ -70,6 +76,7 @@ impl World {
             doing: Doing::Rests(0),
             wants: vec![],
             has: vec![],
+            is_single: false,
             left: transactions,
             since: 0,
         };
@@ -87,6 +94,8 @@ impl World {
             messages: vec![],
             lossy,
             refers: 0,
+            singles: 0,
+            conflicts: 0,
             deadlocks: 0,
             passed: 0,
             sent: 0,
@@ -205,7 +214,12 @@ impl World {
             return;
         }
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
-            let others = self.holders(other, PLACES, row, strength);
+            let mut others = self.holders(other, PLACES, row, strength);
+            if self.manager(node).is_optimistic(at) && !others.is_empty() {
+                others.retain(|holder| !self.manager(other).is_optimistic(*holder));
+                self.manager(node).lost(at);
+                self.conflicts += 1;
+            }
             let alive = self.alive.contains(id(other));
             assert!(others.is_empty() || !alive, "{row:?} is locked on two nodes at {}", self.now);
         }
@@ -213,6 +227,32 @@ impl World {
         let client = &mut self.nodes[node].clients[at];
         client.has.extend(client.wants.pop());
         client.doing = Doing::Works(until);
+    }
+
+    fn want(&mut self, node: usize, at: usize, row: Row, strength: Strength) -> Wish {
+        let (alive, now) = (self.alive, Instant(self.now));
+        match self.nodes[node].clients[at].is_single {
+            true => self.manager(node).want_optimistically(at, row, alive, now),
+            false => self.manager(node).want(at, row, strength, alive, now),
+        }
+    }
+
+    /// A single update that meets nobody, though it `loses` perhaps: whether it has asked.
+    fn single_asks(&mut self, node: usize, key: u64, loses: bool) -> bool {
+        let (row, alive, now) = (Row { table: 7, key }, self.alive, Instant(self.now));
+        let wish = self.manager(node).want_optimistically(0, row, alive, now);
+        if let Wish::Asks(request, others) = wish {
+            for other in others {
+                let answer = self.answer(other.index(), request);
+                let _ = self.manager(node).answered(other, &answer);
+            }
+        }
+        assert_eq!(self.manager(node).look(0, alive), Standing::Has);
+        if loses {
+            self.manager(node).lost(0);
+        }
+        self.release(node, 0);
+        wish != Wish::Has
     }
 
     fn turn(&mut self, node: usize, at: usize) {
@@ -227,24 +267,25 @@ impl World {
             Doing::Rests(_) if self.nodes[node].clients[at].left == 0 => {}
             Doing::Rests(_) => {
                 let n = 1 + self.rng.below(3);
-                let wants = (0..n).map(|_| self.draw()).collect();
+                let is_single = self.singles > 0 && self.rng.below(100) < self.singles;
+                let wants = match is_single {
+                    true => vec![(self.draw().0, Strength::NoKeyUpdate)],
+                    false => (0..n).map(|_| self.draw()).collect(),
+                };
                 let client = &mut self.nodes[node].clients[at];
-                client.wants = wants;
+                (client.wants, client.is_single) = (wants, is_single);
                 client.doing = Doing::Works(now);
             }
             Doing::Works(_) => match self.nodes[node].clients[at].wants.last().copied() {
-                Some((row, strength)) => {
-                    let alive = self.alive;
-                    match self.manager(node).want(at, row, strength, alive, Instant(now)) {
-                        Wish::Has => self.got(node, at),
-                        Wish::Asks(request, nodes) => {
-                            self.send(node, nodes, LockMessage::Ask(request));
-                            let (ask, suspect) = (now + ASK_AGAIN_US, now + SUSPECT_US);
-                            self.nodes[node].clients[at].doing = Doing::Waits { ask, suspect };
-                        }
-                        Wish::TooMany => panic!("nobody locks so many rows here"),
+                Some((row, strength)) => match self.want(node, at, row, strength) {
+                    Wish::Has => self.got(node, at),
+                    Wish::Asks(request, nodes) => {
+                        self.send(node, nodes, LockMessage::Ask(request));
+                        let (ask, suspect) = (now + ASK_AGAIN_US, now + SUSPECT_US);
+                        self.nodes[node].clients[at].doing = Doing::Waits { ask, suspect };
                     }
-                }
+                    Wish::TooMany => panic!("nobody locks so many rows here"),
+                },
                 None => {
                     self.release(node, at);
                     let rests = if self.rng.percent(3) { 3_000_000 } else { self.rng.below(1_000) };
@@ -365,6 +406,48 @@ fn nor_where_most_locks_are_those_of_foreign_keys() {
 }
 
 #[test]
+fn optimistic_locks_meet_only_each_other() {
+    let mut conflicts = 0;
+    for seed in 0..200 {
+        let mut world = World::new(seed, 2 + seed as usize % 3, 60, seed % 2 == 1);
+        world.singles = [50, 80, 95][seed as usize / 6 % 3];
+        world.run();
+        conflicts += world.conflicts;
+    }
+    assert!(conflicts > 100, "they met only {conflicts} times");
+}
+
+#[test]
+fn single_updates_of_all_nodes_ask_seldom_unless_they_lose_often() {
+    for (every, expected) in [(1_000, 0..150), (20, 0..150), (2, 1_500..3_000), (1, 2_500..3_000)] {
+        let (mut world, mut rng) = (World::new(1, 3, 1, false), Rng::new(1));
+        let asks =
+            |turn: &usize| world.single_asks(turn % 3, rng.below(1 << 20), rng.below(every) == 0);
+        let asked = (0..3_000).filter(asks).count();
+        assert!(expected.contains(&asked), "{asked} have asked where one of {every} loses");
+    }
+}
+
+/// Its node may go on updating rows without asking.
+#[test]
+fn the_answer_for_a_foreign_key_opens_no_stripe() {
+    let mut world = World::new(1, 2, 1, false);
+    let Wish::Asks(request, _) = world.want(0, 0, Row { table: 7, key: 1 }, Strength::KeyShare)
+    else {
+        panic!("nobody is asked")
+    };
+    assert!(matches!(world.answer(1, request), LockMessage::Granted { stripes: 0, .. }));
+}
+
+#[test]
+fn a_node_that_was_away_asks_again() {
+    let mut world = World::new(1, 3, 1, false);
+    assert!(world.single_asks(0, 1, false) && !world.single_asks(0, 1, false));
+    world.now += 2_000_000;
+    assert!(world.single_asks(0, 1, false));
+}
+
+#[test]
 fn who_goes_with_the_holder_of_a_row_passes_who_waits_for_him() {
     use Strength::{KeyShare, NoKeyUpdate, Share, Update};
     let row = Row { table: 7, key: 1 };
@@ -466,7 +549,7 @@ fn a_table_that_one_node_uses_costs_no_messages() {
     let wish = world.manager(1).want(0, row, Strength::Update, alive, now);
     assert!(matches!(wish, Wish::Asks(..)), "{wish:?}");
     let Wish::Asks(request, _) = wish else { return };
-    let granted = LockMessage::Granted { ticket: request.ticket, table: None };
+    let granted = LockMessage::Granted { ticket: request.ticket, table: None, stripes: u64::MAX };
     assert_eq!(world.answer(0, request), granted, "this node uses the table");
     let wish = world.manager(0).want(0, row, Strength::Update, alive, now);
     assert!(matches!(wish, Wish::Asks(_, nodes) if nodes == NodeSet::only(id(1))), "{wish:?}");

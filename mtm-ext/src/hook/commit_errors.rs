@@ -78,7 +78,11 @@ pub(super) fn raise_rolled_back(gid: Gid, cause: Option<Cause>) -> ! {
         Some(Cause::Refused(refusal)) => refusal.sqlstate == *b"40001",
         _ => false,
     };
-    shmem::counters().ended(if conflict { End::Conflict } else { End::RolledBack });
+    if !conflict {
+        shmem::counters().ended(End::RolledBack);
+    } else if !super::row_locks::lost() {
+        shmem::counters().ended(End::Conflict);
+    }
     if let Some(winner) = cause.as_ref().and_then(winner) {
         shmem::counters().lost(winner);
     }

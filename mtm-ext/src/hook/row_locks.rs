@@ -5,6 +5,7 @@ use super::deadlocks::{self, send};
 use crate::locks::proxies;
 use crate::pg::callbacks::{Got, Policy};
 use crate::pg::{lockwait, proc, session, shmem, timeouts};
+use crate::transaction::statement_retry;
 use crate::{guc, report};
 use core::cell::{Cell, RefCell};
 use mtm_core::{Instant, NodeId, NodeSet};
@@ -30,7 +31,16 @@ pub fn are_on() -> bool {
 pub fn lock(row: Row, strength: Strength, policy: Policy) -> Got {
     let (me, peers) = (proc::my_procno() as usize, shmem::header().peers_set());
     LOCKS.set(true);
-    match shmem::row_locks(|locks| locks.want(me, row, strength, peers, proc::now())) {
+    let (wish, is_optimistic) = shmem::row_locks(|locks| match (policy, strength) {
+        (Policy::Optimistic, Strength::NoKeyUpdate) => {
+            (locks.want_optimistically(me, row, peers, proc::now()), locks.is_optimistic(me))
+        }
+        _ => (locks.want(me, row, strength, peers, proc::now()), false),
+    });
+    if is_optimistic {
+        statement_retry::relies_on_it();
+    }
+    match wish {
         Wish::Has => Got::Row,
         Wish::TooMany => Got::Enough,
         Wish::Asks(request, nodes) => {
@@ -93,7 +103,7 @@ impl Wait {
                 Standing::Has => return Got::Asked,
                 Standing::Deadlock => report::deadlock(),
                 Standing::Waits(missing, busy) => {
-                    if !busy.is_empty() && self.policy != Policy::Wait {
+                    if !busy.is_empty() && self.policy == Policy::Ask {
                         release(u32::MAX);
                         return Got::Busy;
                     }
@@ -146,6 +156,11 @@ pub fn count() -> u32 {
         true => shmem::row_locks(|locks| locks.count(proc::my_procno() as usize)),
         false => 0,
     }
+}
+
+/// The votes have refused this session's transaction for a conflict. Returns whether it had taken that risk.
+pub(super) fn lost() -> bool {
+    LOCKS.get() && shmem::row_locks(|locks| locks.lost(proc::my_procno() as usize))
 }
 
 /// A subtransaction of this session begins.

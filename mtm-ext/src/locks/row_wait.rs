@@ -7,6 +7,7 @@
 
 mod changed_values;
 mod new_rows;
+mod optimistic;
 mod unique_values;
 
 use super::for_update;
@@ -68,6 +69,8 @@ struct Watched {
     enough: bool,
     /// Nor for further unique values.
     enough_values: bool,
+    /// Until its first row: its query, if it is right below the top of that.
+    query: Option<*mut pg_sys::QueryDesc>,
 }
 
 /// Of so many names a session remembers the hash.
@@ -90,6 +93,7 @@ pub(super) unsafe fn watch(desc: *mut pg_sys::QueryDesc) {
         if (callbacks().locks_rows)() {
             let mut inserts: Vec<*mut pg_sys::ModifyTableState> = Vec::new();
             visit((*desc).planstate, (&raw mut inserts).cast());
+            with_watched((*(*desc).planstate).lefttree, |watched| watched.query = Some(desc));
             for state in inserts {
                 if new_rows::may_meet_others(state) {
                     watch_plan((*state).ps.lefttree, Taker::Inserts(state));
@@ -185,6 +189,7 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
                 actions: Vec::new(),
                 enough: false,
                 enough_values: false,
+                query: None,
             });
         });
         (*plan).ExecProcNodeReal = Some(next_row);
@@ -297,7 +302,16 @@ unsafe fn lock_changed(
                 false => Strength::Update,
             }
         };
-        if lock_at(plan, info.ri_RelationDesc, place, strength, Policy::Wait) == Got::Enough {
+        let query = with_watched(plan, |watched| watched.query.take()).flatten();
+        let policy = match query {
+            Some(query)
+                if updates && change.is_none() && optimistic::is_possible(&*query, target) =>
+            {
+                Policy::Optimistic
+            }
+            _ => Policy::Wait,
+        };
+        if lock_at(plan, info.ri_RelationDesc, place, strength, policy) == Got::Enough {
             with_watched(plan, |watched| watched.enough = true);
         }
         if let Some(change) = change {
@@ -379,6 +393,7 @@ unsafe fn lock_at(
         return (callbacks().lock_row)(row, strength, policy);
     }
     let had = (callbacks().rows_locked)();
+    let policy = if policy == Policy::Optimistic { Policy::Wait } else { policy };
     loop {
         let got = (callbacks().lock_row)(row, strength, policy);
         match (got == Got::Asked).then(name).flatten() {

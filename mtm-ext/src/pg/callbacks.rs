@@ -104,6 +104,8 @@ pub enum Policy {
     Wait,
     /// Say so at once.
     Ask,
+    /// Wait, or leave it to the votes: the statement can be executed again (specs/adr/0316).
+    Optimistic,
 }
 
 /// What became of it.

@@ -13,6 +13,9 @@ const MOST: usize = 64 * 1024;
 const COLUMNS: u8 = b'T';
 const ROW: u8 = b'D';
 const TAG: u8 = b'C';
+/// `NoticeResponse`, and `PortalSuspended`, which comes in the place of the tag.
+const NOTICE: u8 = b'N';
+const SUSPENDED: u8 = b's';
 
 /// How much of an answer is held.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,6 +39,8 @@ thread_local! {
     /// The server's methods, once ours stand in their place.
     static SERVER: Cell<*const PQcommMethods> = const { Cell::new(core::ptr::null()) };
     static HELD: Cell<Held> = const { Cell::new(Held::Nothing) };
+    /// See [`insist`].
+    static INSISTS: Cell<bool> = const { Cell::new(false) };
     /// They go first when anything is sent.
     static MESSAGES: RefCell<Messages> = RefCell::default();
     /// What is sent in the place of the next tag.
@@ -63,6 +68,11 @@ pub fn hold() {
     HELD.set(Held::Rows);
 }
 
+/// The answer has one row at most, and the commit follows at once: all of it is held but an error.
+pub fn insist() {
+    INSISTS.set(HELD.get() != Held::Nothing);
+}
+
 /// How much is held of it.
 pub fn held() -> Held {
     HELD.get()
@@ -71,6 +81,7 @@ pub fn held() -> Held {
 /// Holds nothing more. What is held goes out with whatever is sent next, when no locks have to wait for the client.
 pub fn let_go() {
     HELD.set(Held::Nothing);
+    INSISTS.set(false);
 }
 
 /// The client will not get what is held.
@@ -116,19 +127,22 @@ fn release() {
         from = to;
     }
     messages.bytes.clear();
+    messages.bytes.shrink_to(MOST);
     MESSAGES.set(messages);
 }
 
 fn keep(kind: u8, body: &[u8]) -> bool {
-    HELD.get() == Held::Rows
-        && matches!(kind, COLUMNS | ROW | TAG)
+    let insists = INSISTS.get();
+    (HELD.get() == Held::Rows && matches!(kind, COLUMNS | ROW | TAG)
+        || insists && matches!(kind, NOTICE | SUSPENDED))
         && MESSAGES.with_borrow_mut(|messages| {
             let end = messages.bytes.len() + body.len();
-            if end <= MOST {
+            let fits = insists || end <= MOST;
+            if fits {
                 messages.bytes.extend_from_slice(body);
                 messages.ends.push((kind, end));
             }
-            end <= MOST
+            fits
         })
 }
 
@@ -154,7 +168,7 @@ unsafe extern "C-unwind" fn put(kind: c_char, start: *const c_char, length: usiz
         release();
         return send(kind, body);
     }
-    if kind == TAG {
+    if matches!(kind, TAG | SUSPENDED) {
         HELD.set(Held::Whole);
     }
     0
@@ -169,6 +183,10 @@ unsafe extern "C-unwind" fn put_without_waiting(kind: c_char, start: *const c_ch
 }
 
 unsafe extern "C-unwind" fn flush() -> c_int {
+    // The server flushes after each notice.
+    if INSISTS.get() {
+        return 0;
+    }
     release();
     // SAFETY: the server's method.
     server().flush.map_or(0, |flush| unsafe { flush() })

@@ -118,6 +118,20 @@ pub fn wait(timeout_us: u64) {
     super::proc::serve_server();
 }
 
+/// Whether the client's next message has come, and is a Sync.
+pub fn is_sync_next() -> bool {
+    if !compat::has_buffered_input() {
+        return false;
+    }
+    // SAFETY: between two messages; a byte that is in the buffer is looked at and left there.
+    unsafe {
+        sys::pq_startmsgread();
+        let kind = sys::pq_peekbyte();
+        sys::pq_endmsgread();
+        kind == i32::from(b'S')
+    }
+}
+
 /// `FeBeWaitSetSocketPos`
 const SOCKET: i32 = 0;
 

@@ -7,21 +7,34 @@ use super::types;
 use crate::pg::parse::{elements, tag};
 use mtm_node::reach::{Reach, of_bytes};
 use pgrx::pg_sys::{self, Datum, NodeTag, Oid};
+use smallvec::SmallVec;
 
 /// That column of a table, counted from 1.
 ///
 /// # Safety
 /// The table is open.
 pub(super) unsafe fn column(table: pg_sys::Relation) -> Option<i16> {
+    // SAFETY: the caller's promise.
+    unsafe { columns(table) }.first().copied()
+}
+
+/// All columns of its primary key.
+///
+/// # Safety
+/// The table is open.
+unsafe fn columns(table: pg_sys::Relation) -> SmallVec<[i16; 4]> {
     // SAFETY: the caller's promise; the set is a copy.
     unsafe {
         let key = pg_sys::RelationGetIndexAttrBitmap(
             table,
             pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_PRIMARY_KEY,
         );
-        let first = pg_sys::bms_next_member(key, -1);
+        let next =
+            |member: &i32| Some(pg_sys::bms_next_member(key, *member)).filter(|next| *next >= 0);
+        let number = |member| (member + pg_sys::FirstLowInvalidHeapAttributeNumber) as i16;
+        let columns = core::iter::successors(next(&-1), next).map(number).collect();
         pg_sys::bms_free(key);
-        (first >= 0).then(|| (first + pg_sys::FirstLowInvalidHeapAttributeNumber) as i16)
+        columns
     }
 }
 
@@ -110,6 +123,39 @@ impl Changed {
 /// # Safety
 /// A query that is about to begin, whose tables are locked.
 pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Option<Reach> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let (relid, conditions) = only_scan(query)?;
+        let table = pg_sys::table_open(relid, pg_sys::NoLock as i32);
+        let column = column(table);
+        pg_sys::table_close(table, pg_sys::NoLock as i32);
+        let column = column?;
+        let key = conditions.into_iter().find_map(|one| equals(one, column, query.params))?;
+        Some(Reach::of_key(relid.to_u32(), key))
+    }
+}
+
+/// Whether a query reads nothing but one row of this table, by its whole primary key.
+///
+/// # Safety
+/// As [`read_by`]; the table is open.
+pub(crate) unsafe fn reads_one_row(query: &pg_sys::QueryDesc, table: pg_sys::Relation) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let Some((relid, conditions)) = only_scan(query) else { return false };
+        let is_given = |column: &i16| {
+            conditions.iter().any(|one| equals(*one, *column, query.params).is_some())
+        };
+        let key = columns(table);
+        relid == (*table).rd_id && !key.is_empty() && key.iter().all(is_given)
+    }
+}
+
+/// The table that a query scans and its conditions, if it reads nothing else.
+///
+/// # Safety
+/// As [`read_by`].
+unsafe fn only_scan(query: &pg_sys::QueryDesc) -> Option<(Oid, Vec<*mut pg_sys::Node>)> {
     // SAFETY: the caller's promise; the tags say what the nodes are, and lists hold what they are said to.
     unsafe {
         let statement = &*query.plannedstmt;
@@ -146,14 +192,7 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Option<Reach> {
         {
             return None;
         }
-        let table = pg_sys::table_open(relid, pg_sys::NoLock as i32);
-        let column = column(table);
-        pg_sys::table_close(table, pg_sys::NoLock as i32);
-        let column = column?;
-        let key = elements::<pg_sys::Node>(conditions)
-            .into_iter()
-            .find_map(|one| equals(one, column, query.params))?;
-        Some(Reach::of_key(relid.to_u32(), key))
+        Some((relid, elements(conditions)))
     }
 }
 

@@ -4,8 +4,8 @@ use super::log_messages;
 use crate::guc;
 use crate::locks::advisory;
 use crate::pg::held_answer::{self, Held};
-use crate::pg::parse::bytes;
-use crate::pg::{compat, session, xact};
+use crate::pg::parse::{bytes, elements};
+use crate::pg::{compat, pipe, session, xact};
 use core::cell::Cell;
 use core::ffi::{CStr, c_char, c_int};
 use core::ptr;
@@ -260,6 +260,23 @@ pub(super) fn is_kept() -> bool {
     matches!(STATE.get(), State::Kept(_))
         && held_answer::held() != Held::Nothing
         && !is_within_statement()
+}
+
+/// Whether this plan is all of such a statement, and the commit comes next.
+///
+/// # Safety
+/// A plan that is about to run.
+pub(super) unsafe fn is_all(plan: *const pg_sys::PlannedStmt) -> bool {
+    if !matches!(STATE.get(), State::Kept(_)) || held_answer::held() != Held::Rows || !is_clients()
+    {
+        return false;
+    }
+    // SAFETY: the client's portal, which runs. Only that of the simple protocol is hidden from `pg_cursors`.
+    unsafe {
+        let portal = &*pg_sys::ActivePortal;
+        elements::<pg_sys::PlannedStmt>(portal.stmts) == [plan.cast_mut()]
+            && (!portal.visible || pipe::is_sync_next())
+    }
 }
 
 /// Whether the transaction ends while its statement goes on, as a procedure does.

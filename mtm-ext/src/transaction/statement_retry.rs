@@ -19,9 +19,19 @@ use pgrx::pg_sys::{self, CommandDest, Oid};
 const PAUSE_US: u64 = 20_000;
 const LONGEST_PAUSE_US: u64 = 1_000_000;
 
+/// Whether the running statement may do without asking for its row (specs/adr/0316).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Risk {
+    Allowed,
+    Taken,
+    /// It was refused before.
+    Forbidden,
+}
+
 thread_local! {
     /// How often the running statement was executed before.
     static TRIES: Cell<i32> = const { Cell::new(0) };
+    static RISK: Cell<Risk> = const { Cell::new(Risk::Allowed) };
     /// Why a commit was refused last.
     static REASON: Cell<Option<String>> = const { Cell::new(None) };
 }
@@ -68,6 +78,21 @@ pub fn instead_of_error(reason: Option<String>) {
     }
 }
 
+/// Whether this query is all that its transaction does, for the first time, and would be executed again.
+///
+/// # Safety
+/// A plan that is about to run.
+pub(crate) unsafe fn is_certain(plan: *const pg_sys::PlannedStmt) -> bool {
+    // SAFETY: the caller's promise.
+    RISK.get() == Risk::Allowed && unsafe { single_statement::is_all(plan) }
+}
+
+/// The statement has not asked for its row (specs/adr/0316), so its client must see nothing of it before the commit.
+pub fn relies_on_it() {
+    RISK.set(Risk::Taken);
+    held_answer::insist();
+}
+
 /// Runs a commit's vote; returns whether it has ended so, and [`repeat`] comes next.
 pub(super) fn is_due(vote: impl FnOnce()) -> bool {
     match std::panic::catch_unwind(AssertUnwindSafe(vote)) {
@@ -81,6 +106,7 @@ pub(super) fn is_due(vote: impl FnOnce()) -> bool {
 pub(super) fn ended(committed: bool) {
     single_statement::ended();
     TRIES.set(0);
+    RISK.set(Risk::Allowed);
     if !committed {
         held_answer::forget_tag();
     }
@@ -146,7 +172,8 @@ pub(super) unsafe fn repeat() {
 unsafe extern "C-unwind" fn begin() -> Again {
     let is_extended = held_answer::held() == Held::Whole;
     let statement = single_statement::take().expect("it is kept");
-    let tries = TRIES.get() + 1;
+    // An optimistic execution does not count. The next one asks for its row, and so waits for the winner.
+    let tries = TRIES.get() + i32::from(RISK.get() != Risk::Taken);
     held_answer::discard();
     timeouts::resume_statement();
     // SAFETY: nothing of the server's commit has happened that an abort would not expect: an ERROR may be raised here. The
@@ -157,7 +184,10 @@ unsafe extern "C-unwind" fn begin() -> Again {
         pg_sys::StartTransactionCommand();
         pg_sys::MemoryContextSwitchTo(pg_sys::MessageContext);
         TRIES.set(tries);
-        pause(tries);
+        RISK.set(Risk::Forbidden);
+        if tries > 0 {
+            pause(tries);
+        }
         Again { statement, is_extended, logged }
     }
 }

@@ -71,6 +71,7 @@ mod objects;
 mod older_state;
 mod on_the_side;
 mod one_node;
+mod optimistic;
 mod ordinary_roles;
 mod other_version;
 mod over_time;
@@ -227,6 +228,7 @@ const GROUPS: &[&[Check]] = &[
     failover::CHECKS,
     commit_retries::CHECKS,
     statement_retries::CHECKS,
+    optimistic::CHECKS,
     replay::CHECKS,
     joining::CHECKS,
     standby::CHECKS,

@@ -16,6 +16,8 @@ pub enum LockMessage {
         /// The receiver need not ask to lock other rows of the table so, or more weakly, until it is asked for one
         /// in a way that excludes that.
         table: Option<Strength>,
+        /// The stripes of the table's keys in which the receiver may take optimistic locks, until it is asked for a row there.
+        stripes: u64,
     },
     /// One is, and there will be another answer when it has ended. With how it has the row, unless it only waits
     /// for it.
@@ -103,10 +105,11 @@ impl LockMessage {
                 w.u8(b'a');
                 request.encode(&mut w);
             }
-            Self::Granted { ticket, table } => {
+            Self::Granted { ticket, table, stripes } => {
                 w.u8(b'g');
                 ticket.encode(&mut w);
                 Strength::encode(*table, &mut w);
+                w.u64(*stripes);
             }
             Self::Busy(ticket, held) => {
                 w.u8(b'b');
@@ -157,9 +160,11 @@ impl LockMessage {
         let unknown = r.error(DecodeErrorKind::Unknown("message about locks"));
         let message = match r.u8()? {
             b'a' => Self::Ask(Request::decode(&mut r)?),
-            b'g' => {
-                Self::Granted { ticket: Ticket::decode(&mut r)?, table: Strength::decode(&mut r)? }
-            }
+            b'g' => Self::Granted {
+                ticket: Ticket::decode(&mut r)?,
+                table: Strength::decode(&mut r)?,
+                stripes: r.u64()?,
+            },
             b'b' => Self::Busy(Ticket::decode(&mut r)?, Strength::decode(&mut r)?),
             b'c' => Self::Chase(Search::decode(&mut r)?, Request::decode(&mut r)?),
             b'v' => Self::ChaseApply(Search::decode(&mut r)?, Gid::decode(&mut r)?),

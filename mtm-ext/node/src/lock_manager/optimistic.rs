@@ -1,0 +1,124 @@
+//! Optimistic locks: who can begin again unnoticed updates a row without asking (specs/adr/0316).
+//!
+//! Two of them may have one row, and the votes refuse one. None may meet a lock whose holder cannot begin again. So the keys of
+//! a table are divided into 64 stripes. With its answer a node names the stripes in which it has no such lock, and its own
+//! request takes one back.
+
+use super::{LockManager, Request, Row, Strength, UNUSED_US, Wish};
+use mtm_core::{Instant, MAX_NODES, NodeId, NodeSet};
+
+/// How an optimistic lock has its row.
+const STRENGTH: Strength = Strength::NoKeyUpdate;
+/// A conflict costs about as much as so many requests.
+const CONFLICT_COST: u8 = 8;
+/// With more debt everybody asks.
+const CREDIT: u8 = 8 * CONFLICT_COST;
+
+/// The stripe that this lock closes for optimistic ones, as a set.
+pub(super) const fn closed_by(row: Row, strength: Strength) -> u64 {
+    match strength.excludes(STRENGTH) {
+        true => 1 << (row.key.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 58),
+        false => 0,
+    }
+}
+
+/// Where in a table this node may be optimistic.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stripes {
+    /// Those that each node has opened.
+    open: [u64; MAX_NODES as usize],
+    /// All are closed a while after this: nobody asks a node that is away.
+    since: Instant,
+    /// What conflicts have cost lately, less the requests that could be saved.
+    debt: u8,
+}
+
+impl Stripes {
+    pub(super) const CLOSED: Self =
+        Self { open: [0; MAX_NODES as usize], since: Instant(0), debt: 0 };
+
+    pub(super) const fn open(&mut self, node: NodeId, stripes: u64) {
+        self.open[node.index()] |= stripes;
+    }
+
+    pub(super) const fn close(&mut self, node: NodeId, stripes: u64) {
+        self.open[node.index()] &= !stripes;
+    }
+
+    /// That node may lock any row so, unasked.
+    pub(super) const fn give_away(&mut self, node: NodeId, strength: Strength) {
+        if strength.excludes(STRENGTH) {
+            self.close(node, u64::MAX);
+        }
+    }
+
+    /// A transaction has met one of another node.
+    pub(super) const fn conflict(&mut self) {
+        self.debt = self.debt.saturating_add(CONFLICT_COST);
+    }
+
+    fn admit(&mut self, row: Row, nodes: NodeSet, now: Instant) -> bool {
+        if now.since(self.since) > UNUSED_US {
+            *self = Self { since: now, debt: self.debt, ..Self::CLOSED };
+        }
+        self.debt = self.debt.saturating_sub(1);
+        let stripe = closed_by(row, STRENGTH);
+        self.debt <= CREDIT && nodes.iter().all(|node| self.open[node.index()] & stripe != 0)
+    }
+}
+
+impl LockManager<'_> {
+    /// As [`Self::want`] with [`Strength::NoKeyUpdate`], for a transaction that changes nothing but this row, and begins again
+    /// if the votes refuse it.
+    pub fn want_optimistically(
+        &mut self,
+        at: usize,
+        row: Row,
+        others: NodeSet,
+        now: Instant,
+    ) -> Wish {
+        let wish = self.want(at, row, STRENGTH, others, now);
+        let Wish::Asks(_, nodes) = wish else { return wish };
+        if self.count(at) > 0 || !self.shared.table(row.table).stripes.admit(row, nodes, now) {
+            return wish;
+        }
+        self.take(at, row, STRENGTH);
+        (self.places[at].wanted, self.places[at].is_optimistic) = (None, true);
+        Wish::Has
+    }
+
+    /// Whether this process has not asked for its first row, though other nodes use the table.
+    pub fn is_optimistic(&self, at: usize) -> bool {
+        self.places[at].is_optimistic
+    }
+
+    /// The votes have refused the transaction of this process for a conflict. Returns whether it was optimistic.
+    pub fn lost(&mut self, at: usize) -> bool {
+        if self.is_optimistic(at) {
+            let table = self.locks_of(at)[0].row.table;
+            self.shared.table(table).stripes.conflict();
+        }
+        self.is_optimistic(at)
+    }
+
+    /// What this node opens with its answer. A weaker request has left it the right to update rows unasked.
+    pub(super) fn open_for(&self, request: &Request) -> u64 {
+        if request.strength < STRENGTH {
+            return 0;
+        }
+        let mut open = u64::MAX;
+        for (at, place) in self.places.iter().enumerate() {
+            if place.is_full() {
+                return 0;
+            }
+            let held = self.locks_of(at).iter().skip(place.is_optimistic.into());
+            let wanted = place.wanted.as_ref().map(|one| (one.request.row, one.request.strength));
+            for (row, strength) in held.map(|lock| (lock.row, lock.strength)).chain(wanted) {
+                if row.table == request.row.table {
+                    open &= !closed_by(row, strength);
+                }
+            }
+        }
+        open
+    }
+}

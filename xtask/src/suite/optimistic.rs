@@ -1,0 +1,152 @@
+//! Single updates that do not ask other nodes for their row (specs/adr/0316): no client can tell.
+
+use super::arena::Arena;
+use super::checks;
+use crate::session::Session;
+use crate::wait::until;
+use anyhow::{Result, ensure};
+use std::time::Duration;
+
+checks!("optimistic":
+    the_loser_is_executed_again,
+    nobody_else_loses,
+    who_may_wait_for_more_asks,
+);
+
+const WITHIN: Duration = Duration::from_secs(90);
+
+/// How many transactions have lost against another node.
+fn lost(a: &Arena) -> Result<u64> {
+    let query = "SELECT coalesce(sum(value), 0)::int8 FROM mtm.metrics() WHERE name = 'mtm_conflicts_lost_total'";
+    a.ids().into_iter().map(|id| Ok(a.ask(id, query)?.parse::<u64>()?)).sum()
+}
+
+/// Repeats `work` until somebody has lost in it.
+fn until_lost(a: &Arena, mut work: impl FnMut() -> Result<()>) -> Result<()> {
+    let before = lost(a)?;
+    until("two single updates meet", WITHIN, || match work() {
+        Ok(()) => Ok((lost(a)? > before).then_some(Ok(()))),
+        Err(error) => Ok(Some(Err(error))),
+    })?
+}
+
+fn the_loser_is_executed_again(a: &Arena) -> Result<()> {
+    /// The row is had while RETURNING is computed.
+    const SLOWLY: &str = "RETURNING n + length(pg_sleep(0.1)::text)";
+    fn simple(session: &Session, more: &str) -> Result<i32> {
+        let sql = format!("UPDATE o_met SET n = n + 1 WHERE shop = 'a' AND id = 1 {SLOWLY} {more}");
+        let (_, rows) = session.query(&sql)?;
+        ensure!(rows.len() == 1, "{} rows", rows.len());
+        Ok(super::arena::flat(&rows).split(',').next().unwrap_or_default().parse()?)
+    }
+    let ways: [fn(&Session) -> Result<i32>; 4] = [
+        |session| simple(session, ""),
+        |session| simple(session, ", repeat('x', 100000)"),
+        |session| {
+            let n = simple(session, ", to_tsvector('simple', repeat('x', 3000) || n)")?;
+            let notices = session.notices();
+            ensure!(notices.len() == 1, "{notices:?}");
+            Ok(n)
+        },
+        |session| {
+            let sql = format!("UPDATE o_met SET n = n + 1 WHERE shop = $1 AND id = $2 {SLOWLY}");
+            Ok(session.integers(&sql, &[&"a", &1])?.iter().sum())
+        },
+    ];
+    a.run(
+        1,
+        "CREATE TABLE o_met (shop text, id int, n int, PRIMARY KEY (shop, id));
+         INSERT INTO o_met SELECT 'a', id, 0 FROM generate_series(1, 9) id",
+    )?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    for session in [&one, &two] {
+        session.run("SET enable_seqscan = off")?;
+    }
+    let mut n = 0;
+    for way in ways {
+        until_lost(a, || {
+            // Answers for other rows open the stripes.
+            for (id, session) in (2..=9).zip([&one, &two].into_iter().cycle()) {
+                session.run(&format!("UPDATE o_met SET n = 0 WHERE shop = 'a' AND id = {id}"))?;
+            }
+            let (first, second) = Arena::both(|| way(&one), || way(&two));
+            let got = [first?, second?];
+            ensure!(got == [n + 1, n + 2] || got == [n + 2, n + 1], "{got:?} after {n}");
+            n += 2;
+            Ok(())
+        })?;
+    }
+    a.expect("SELECT sum(n) FROM o_met", &n.to_string())
+}
+
+/// Beside single updates run transactions that no server could repeat, though each begins with one.
+fn nobody_else_loses(a: &Arena) -> Result<()> {
+    const UPDATE: &str = "UPDATE o_mixed SET n = n + 1 WHERE id = :id;";
+    a.run(
+        1,
+        "CREATE TABLE o_mixed (id int PRIMARY KEY, n int);
+         INSERT INTO o_mixed SELECT id, 0 FROM generate_series(1, 60) id",
+    )?;
+    let scripts = [
+        UPDATE.to_owned(),
+        format!("BEGIN;\n{UPDATE}\nCOMMIT;"),
+        format!("\\startpipeline\n{UPDATE}\nSELECT 1;\n\\endpipeline"),
+    ];
+    let mut files = Vec::new();
+    for (at, (script, weight)) in scripts.iter().zip([4, 1, 1]).enumerate() {
+        let file = a.cluster.dir.join(format!("optimistic-{at}.sql"));
+        std::fs::write(&file, format!("\\set id random(1, 60)\n{script}\n"))?;
+        files.push(format!("--file={}@{weight}", file.display()));
+    }
+    let mut n = 0;
+    until_lost(a, || {
+        n += 1000 * a.ids().len();
+        a.cluster.each(|node| {
+            let mut pgbench = crate::host::client("pgbench");
+            pgbench.args(["-n", "-c", "2", "-t", "500", "-M", "prepared", "--verbose-errors"]);
+            let output = pgbench.args(&files).arg(node.conninfo()).output()?;
+            let said = String::from_utf8_lossy(&output.stdout);
+            ensure!(
+                said.contains("processed: 1000/1000"),
+                "{}",
+                String::from_utf8_lossy(&output.stderr)
+            );
+            Ok(())
+        })
+    })?;
+    a.expect("SELECT sum(n) FROM o_mixed", &n.to_string())
+}
+
+fn who_may_wait_for_more_asks(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE o_parent (id int PRIMARY KEY); INSERT INTO o_parent VALUES (1);
+         CREATE FUNCTION o_is_fine(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN true; END'",
+    )?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    for column in [
+        "REFERENCES o_parent",
+        "CHECK (o_is_fine(n))",
+        ", EXCLUDE (id WITH =, n WITH =)",
+        ", UNIQUE (id, n)",
+    ] {
+        a.run(
+            1,
+            &format!(
+                "DROP TABLE IF EXISTS o_asks; CREATE TABLE o_asks (id int PRIMARY KEY, n int {column});
+                 INSERT INTO o_asks SELECT generate_series(1, 9)"
+            ),
+        )?;
+        let before = lost(a)?;
+        for _ in 0..3 {
+            for (id, session) in (2..=9).zip([&one, &two].into_iter().cycle()) {
+                session.run(&format!("UPDATE o_asks SET n = 1 WHERE id = {id}"))?;
+            }
+            let update = "UPDATE o_asks SET n = 1 WHERE id = 1 RETURNING pg_sleep(0.1)";
+            let (first, second) = Arena::both(|| one.run(update), || two.run(update));
+            first.and(second)?;
+        }
+        ensure!(lost(a)? == before, "it was left to the votes: {column}");
+    }
+    Ok(())
+}

@@ -127,6 +127,22 @@ impl Cluster {
         Self::create_with(&order, sources, Some(library))
     }
 
+    /// The same as [`Self::another`] of databases with this encoding, in each of which `before` has run.
+    ///
+    /// # Errors
+    /// As [`Self::create`].
+    pub fn encoded(&self, encoding: &str, before: &str) -> Result<Self> {
+        let order = self.order(encoding, self.kind, self.nodes.len(), &[("fsync", "off")])?;
+        let library = artefacts::staged(&self.dir.join("tree"));
+        let options = format!("TEMPLATE template0 ENCODING '{encoding}' LOCALE 'C'");
+        Self::create_by(&order, |new| {
+            artefacts::stage_from(&crate::host::repository(), &library, &new.dir.join("tree"))?;
+            new.create_equal(&options)?;
+            new.each(|server| Ok(server.connect()?.run(before).map(drop)?))?;
+            new.unite()
+        })
+    }
+
     fn order(&self, name: &str, kind: Kind, nodes: usize, set: &[(&str, &str)]) -> Result<Order> {
         let dir = self.dir.with_extension(name);
         Self::clear(&dir)?;
@@ -146,9 +162,13 @@ impl Cluster {
     }
 
     fn create_with(order: &Order, sources: &Path, library: Option<&Path>) -> Result<Self> {
+        Self::create_by(order, |cluster| cluster.make(sources, library))
+    }
+
+    fn create_by(order: &Order, make: impl FnOnce(&mut Self) -> Result<()>) -> Result<Self> {
         let mut cluster = Self::lay_out(order)?;
         cluster.save()?;
-        if let Err(error) = cluster.make(sources, library) {
+        if let Err(error) = make(&mut cluster) {
             // Nothing half made keeps running; its files stay to be looked at.
             for server in &cluster.nodes {
                 server.kill()?;
@@ -166,9 +186,9 @@ impl Cluster {
         }
         match self.kind {
             Kind::Streaming => self.create_streaming(),
-            Kind::Plain => self.create_equal(),
+            Kind::Plain => self.create_equal(""),
             Kind::Multimaster => {
-                self.create_equal()?;
+                self.create_equal("")?;
                 self.unite()
             }
         }
@@ -313,7 +333,7 @@ impl Cluster {
     }
 
     /// Nodes that do not know each other yet.
-    fn create_equal(&self) -> Result<()> {
+    fn create_equal(&self, database_options: &str) -> Result<()> {
         step(&format!("initdb for {} server(s)", self.nodes.len()), || {
             self.each(|server| {
                 server.initdb()?;
@@ -323,7 +343,7 @@ impl Cluster {
         step("starting", || {
             self.each(|server| {
                 server.start()?;
-                create_database(server)
+                create_database_with(server, database_options)
             })
         })
     }
@@ -530,8 +550,12 @@ impl Cluster {
 /// # Errors
 /// The server's refusal.
 pub fn create_database(server: &Server) -> Result<()> {
+    create_database_with(server, "")
+}
+
+fn create_database_with(server: &Server, options: &str) -> Result<()> {
     let session = server.connect_as("postgres", "xtask")?.patience(Duration::from_secs(60));
-    session.run(&format!("CREATE DATABASE {DATABASE}"))?;
+    session.run(&format!("CREATE DATABASE {DATABASE} {options}"))?;
     // The user is named like the extension's schema; its tables belong into public all the same.
     session.run(&format!("ALTER DATABASE {DATABASE} SET search_path = public"))?;
     Ok(())

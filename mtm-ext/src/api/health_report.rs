@@ -3,6 +3,7 @@
 
 use super::checking::continuous;
 use crate::pg::connecting::{Opening, Progress};
+use crate::pg::encoding::{SqlText, readable};
 use crate::pg::spi::Spi;
 use crate::pg::{proc, shmem, sqlrun};
 use crate::requirements::Problem as Shortfall;
@@ -96,7 +97,7 @@ struct Problem {
 impl Problem {
     fn new(level: Level, what: impl Into<String>, advice: impl Into<String>) -> Self {
         // Names that users have chosen must not end a line or a field for whoever reads this.
-        let plain = |text: String| text.replace(char::is_control, " ");
+        let plain = |text: String| readable(text.replace(char::is_control, " "));
         Self { level, what: plain(what.into()), advice: plain(advice.into()) }
     }
 }
@@ -402,7 +403,8 @@ fn say_ages(say: &mut impl FnMut(Level, String, &str)) {
         Spi::connect(|client| {
             let rows = client.select(AGES, Some(1), &[])?;
             let row = rows.first();
-            let text = |i| row.get::<String>(i);
+            let shown = |text: SqlText| String::from_utf8_lossy(&text.0).into_owned();
+            let text = |i| row.get::<SqlText>(i).map(|text| text.map(shown));
             let undecided = row.get::<i64>(1)?.unwrap_or(0);
             let texts = (2..=10).map(text).collect::<Result<Vec<_>, _>>()?;
             Ok::<_, spi::Error>((undecided, texts))

@@ -10,6 +10,7 @@ use super::members::connect_to_server;
 use super::same_data;
 use crate::pg::bgworker::{self, Caught};
 use crate::pg::conn::{Conn, ConnError, Rows};
+use crate::pg::encoding::readable;
 use crate::pg::spi::Spi;
 use crate::pg::{sqlrun, xact};
 use crate::report;
@@ -157,7 +158,11 @@ fn check_number(n: usize) {
 fn warn_without_key(tables: &[String]) {
     if !tables.is_empty() {
         report::warning(
-            format!("{} table(s) have no primary key: {}", tables.len(), tables.join(", ")),
+            format!(
+                "{} table(s) have no primary key: {}",
+                tables.len(),
+                readable(tables.join(", "))
+            ),
             "",
             "Their whole rows identify changes on other nodes, which is slow. Add primary keys.",
         );
@@ -465,6 +470,8 @@ fn make(nodes: &mut [Node]) -> Result<Vec<String>, Failure> {
             done.map_err(at(node.id))?;
         }
     }
+    // Making a slot has started our plugin, which gives its session the database's encoding.
+    on_each(nodes, "SET client_encoding = 'UTF8'", |_| Vec::new())?;
     on_each(nodes, "BEGIN", |_| Vec::new())?;
     let mut conns: Vec<_> = nodes.iter_mut().map(|node| &mut node.conn).collect();
     super::sequences::level(&mut conns).map_err(|(i, error)| Failure::Node(i + 1, error))?;

@@ -2,6 +2,7 @@
 
 use super::{require_preload, require_superuser};
 use crate::health::{self, Cause};
+use crate::pg::encoding::SqlText;
 use crate::pg::spi::Spi;
 use crate::pg::{proc, shmem};
 use crate::report;
@@ -19,7 +20,7 @@ const TO: &str = "make a node part of a multimaster cluster";
 /// Gives the node its share of every sequence and every table an identity of rows, and writes the
 /// configuration without using it yet. Returns the tables that have no primary key.
 #[pg_extern]
-fn prepare_node(cluster_id: &str, node_id: i32, conninfos: Vec<String>) -> Vec<String> {
+fn prepare_node(cluster_id: &str, node_id: i32, conninfos: Vec<String>) -> Vec<SqlText> {
     require_preload();
     require_superuser(TO);
     let numbered = conninfos.into_iter().enumerate();

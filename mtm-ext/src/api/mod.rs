@@ -66,7 +66,7 @@ fn make_table_local(relation: pg_sys::Oid) {
 
 /// What old rows have in a new column. For statements from other nodes.
 #[pg_extern]
-fn set_missing_value(relation: pg_sys::Oid, name: &str, value: &str) {
+fn set_missing_value(relation: pg_sys::Oid, name: &[u8], value: &[u8]) {
     require_preload();
     require_superuser("set the values of a new column");
     ddl::set_missing_value(relation, name, value);

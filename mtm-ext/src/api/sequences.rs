@@ -2,6 +2,7 @@
 
 use super::{require_preload, require_superuser};
 use crate::pg::conn::{Conn, ConnError, Rows};
+use crate::pg::encoding::{SqlText, as_utf8};
 use crate::pg::{proc, shmem};
 use crate::sequences;
 use crate::{config, report};
@@ -15,19 +16,19 @@ const TO: &str = "share the values of sequences between nodes";
 /// How far each sequence has been used on this node. Nobody takes values until the end of the
 /// transaction. For `mtm.alter_sequences` only.
 #[pg_extern]
-fn sequence_floors() -> TableIterator<'static, (name!(name, String), name!(used, i64))> {
+fn sequence_floors() -> TableIterator<'static, (name!(name, SqlText), name!(used, i64))> {
     require_preload();
     require_superuser(TO);
-    TableIterator::new(sequences::floors())
+    TableIterator::new(sequences::floors().into_iter().map(|(name, used)| (name.into(), used)))
 }
 
 /// Gives this node its share of every sequence; those named continue behind the farther of two
 /// values, which is the greater one if they ascend. For `mtm.alter_sequences` only.
 #[pg_extern]
-fn adjust_sequences(names: Vec<String>, least: Vec<i64>, most: Vec<i64>) {
+fn adjust_sequences<'a>(names: Array<'a, &'a [u8]>, least: Vec<i64>, most: Vec<i64>) {
     require_preload();
     require_superuser(TO);
-    let floors = names.into_iter().zip(least.into_iter().zip(most)).collect();
+    let floors = names.iter_deny_null().map(as_utf8).zip(least.into_iter().zip(most)).collect();
     sequences::continue_behind(&floors);
 }
 

@@ -6,6 +6,7 @@
 use super::effects::Effects;
 use super::{capture, captured, context, emit, temporary_dependencies};
 use crate::pg::catalog::has_value;
+use crate::pg::encoding::SqlText;
 use crate::pg::parse::{bytes, c_text, elements, literal, tag};
 use crate::pg::spi::Spi;
 use crate::pg::{compat, rights, session};
@@ -117,7 +118,7 @@ unsafe extern "C-unwind" fn calls_users_itself(node: *mut pg_sys::Node) -> bool 
 }
 
 /// The column's value as an array's text, or none as an empty text; and whether an index has the column.
-fn value_of(table: pg_sys::Oid, number: i16) -> (String, bool) {
+fn value_of(table: pg_sys::Oid, number: i16) -> (Vec<u8>, bool) {
     let query = "SELECT COALESCE(a.attmissingval::text, ''), EXISTS (SELECT FROM pg_depend d \
                  LEFT JOIN pg_constraint k ON d.classid = k.tableoid AND d.objid = k.oid \
                  WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = a.attrelid AND d.refobjsubid = a.attnum \
@@ -128,13 +129,13 @@ fn value_of(table: pg_sys::Oid, number: i16) -> (String, bool) {
         Spi::connect_mut(|client| {
             let rows = client.update(query, Some(1), &[table.into(), number.into()])?;
             let row = rows.first();
-            Ok::<_, pgrx::spi::Error>((row.get::<String>(1)?, row.get::<bool>(2)?))
+            Ok::<_, pgrx::spi::Error>((row.get::<SqlText>(1)?, row.get::<bool>(2)?))
         })
     };
     let (value, indexed) = context::with_settings(&settings(), ask).unwrap_or_else(|e| {
         ereport!(ERROR, PgSqlErrorCode::ERRCODE_INTERNAL_ERROR, format!("new column: {e}"));
     });
-    (value.unwrap_or_default(), indexed == Some(true))
+    (value.unwrap_or_default().0, indexed == Some(true))
 }
 
 /// The peers read the value under the same settings, and under no others of this session: there it comes with a
@@ -163,7 +164,7 @@ fn send(table: pg_sys::Oid, number: i16, column: &[u8], computed: Computed) {
         b"::pg_catalog.regclass, ",
         &literal(column),
         b", ",
-        &literal(value.as_bytes()),
+        &literal(&value),
         b"); END",
     ]
     .concat();
@@ -184,8 +185,8 @@ fn send(table: pg_sys::Oid, number: i16, column: &[u8], computed: Computed) {
 }
 
 /// What a peer does with it.
-pub(crate) fn set(table: pg_sys::Oid, column: &str, value: &str) {
-    let (column, text) = (c_text(column.as_bytes()), c_text(value.as_bytes()));
+pub(crate) fn set(table: pg_sys::Oid, column: &[u8], value: &[u8]) {
+    let (column, text) = (c_text(column), c_text(value));
     // SAFETY: as ALTER TABLE does it, under its lock; an error is raised for a missing column.
     unsafe {
         pg_sys::LockRelationOid(table, pg_sys::AccessExclusiveLock as i32);

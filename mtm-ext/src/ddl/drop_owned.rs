@@ -3,6 +3,7 @@
 
 use super::effects::Effect;
 use super::{context, emit, mark_replicable};
+use crate::pg::encoding::SqlText;
 use crate::pg::parse::{oids, tag};
 use crate::pg::shmem;
 use crate::pg::spi::Spi;
@@ -90,8 +91,8 @@ unsafe fn shared_parts(stmt: *mut pg_sys::Node) -> Vec<Statement> {
         }
     };
     let texts = texts.unwrap_or_else(|error| pgrx::error!("cannot read the catalogs: {error}"));
-    let statement = |text: String| {
-        let mut one = context::statement(text.into_bytes(), Rows::Ordinary, Flags::NONE);
+    let statement = |text: SqlText| {
+        let mut one = context::statement(text.0, Rows::Ordinary, Flags::NONE);
         context::keep_common(&mut one.settings);
         if as_superuser {
             one.session_user = context::bootstrap_superuser();
@@ -114,12 +115,12 @@ fn ask(
     query: &str,
     roles: Vec<pg_sys::Oid>,
     new: Option<pg_sys::Oid>,
-) -> Result<Vec<String>, spi::Error> {
+) -> Result<Vec<SqlText>, spi::Error> {
     let replicated = pg_sys::Oid::from(shmem::header().database.load(Ordering::Relaxed));
     Spi::connect(|client| {
         let mut parameters = vec![replicated.into(), roles.into()];
         parameters.extend(new.map(DatumWithOid::from));
         let rows = client.select(query, None, &parameters)?;
-        rows.map(|row| row.get::<String>(1).map(Option::unwrap_or_default)).collect()
+        rows.map(|row| row.get::<SqlText>(1).map(Option::unwrap_or_default)).collect()
     })
 }

@@ -6,6 +6,7 @@
 
 use super::effects::Effects;
 use crate::pg::conn::ConnError;
+use crate::pg::encoding::SqlText;
 use crate::pg::parse::tag;
 use crate::pg::spi::Spi;
 use crate::pg::{compat, shmem};
@@ -90,7 +91,10 @@ fn types(table: Oid) -> Vec<(String, String, bool)> {
     let found = Spi::connect_mut(|client| {
         let rows = client.update(TYPES, None, &[table.into()])?;
         rows.map(|row| {
-            let (name, numbers) = (row.get::<String>(1)?, row.get::<String>(2)?);
+            let (name, numbers) = (
+                row.get::<SqlText>(1)?.map(String::from),
+                row.get::<SqlText>(2)?.map(String::from),
+            );
             let ours = row.get::<bool>(3)?.unwrap_or_default();
             Ok(name.zip(numbers).map(|(name, numbers)| (name, numbers, ours)))
         })

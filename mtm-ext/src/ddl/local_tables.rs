@@ -474,9 +474,10 @@ unsafe fn refuse_unequal(table: pg_sys::Oid, kind: u8) {
 #[allow(clippy::disallowed_types, reason = "the user's statement: event triggers have his path")]
 pub(crate) fn make_local(relation: pg_sys::Oid) {
     let name = catalog::qualified_name(relation);
-    let name = String::from_utf8_lossy(&name);
-    let sql = format!("SECURITY LABEL FOR multimaster ON TABLE {name} IS 'local'");
-    if let Err(error) = pgrx::Spi::run(&sql) {
+    let sql = [b"SECURITY LABEL FOR multimaster ON TABLE ", &name[..], b" IS 'local'"].concat();
+    let sql = parse::c_text(&sql);
+    if let Err(error) = pgrx::Spi::connect_mut(|client| client.update(&*sql, None, &[]).map(drop)) {
+        let name = String::from_utf8_lossy(&name);
         pgrx::error!("could not make table {name} local: {error}");
     }
 }

@@ -120,11 +120,13 @@ pub(crate) use touched_relations::{Touched, unnoted};
 pub(crate) use utility_hook::init;
 pub(crate) use writes_in_rewrites::{note_query_in_rewrites, note_writes_in_rewrites};
 
+use crate::pg::encoding::SqlText;
+
 /// As [`identify_rows`] for all tables of the database. Returns the names of those that needed it.
-pub(crate) fn identify_all_rows() -> Vec<String> {
+pub(crate) fn identify_all_rows() -> Vec<SqlText> {
     let tables = crate::pg::spi::Spi::connect(|client| {
         let rows = client.select(TABLES, None, &[])?;
-        rows.map(|row| Ok((row.get::<pgrx::pg_sys::Oid>(1)?, row.get::<String>(2)?)))
+        rows.map(|row| Ok((row.get::<pgrx::pg_sys::Oid>(1)?, row.get::<SqlText>(2)?)))
             .collect::<Result<Vec<_>, pgrx::spi::Error>>()
     });
     let tables = tables.unwrap_or_else(|e| pgrx::error!("tables of the database: {e}"));

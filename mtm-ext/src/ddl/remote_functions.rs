@@ -142,12 +142,18 @@ fn refuse(why: &str) -> ! {
 }
 
 /// The setting's entries, each with its schema first if it has one.
-fn names() -> Vec<Vec<String>> {
+fn names() -> Vec<Vec<Vec<u8>>> {
     let list = guc::REMOTE_FUNCTIONS.get();
-    let list = list.as_ref().map(|list| list.to_string_lossy()).unwrap_or_default();
-    let parts =
-        |entry: &str| entry.split('.').map(|part| part.trim_matches('"').to_owned()).collect();
-    list.split(',').map(str::trim).filter(|entry| !entry.is_empty()).map(parts).collect()
+    let list = list.as_ref().map(|list| list.to_bytes()).unwrap_or_default();
+    let unquoted = |mut part: &[u8]| {
+        while let [b'"', rest @ ..] | [rest @ .., b'"'] = part {
+            part = rest;
+        }
+        part.to_vec()
+    };
+    let parts = |entry: &[u8]| entry.split(|byte| *byte == b'.').map(unquoted).collect();
+    let entries = list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+    entries.filter(|entry| !entry.is_empty()).map(parts).collect()
 }
 
 /// Whether this function is in the list, by its name alone or with its schema.
@@ -161,7 +167,7 @@ pub(super) fn is_listed(function: pg_sys::Oid) -> bool {
         let schema = pg_sys::get_namespace_name(pg_sys::get_func_namespace(function));
         (bytes(schema), bytes(pg_sys::get_func_name(function)))
     };
-    let full = [schema, name].map(|part| String::from_utf8_lossy(&part).into_owned());
+    let full = [schema, name];
     names.iter().any(|listed| listed[..] == full || listed[..] == full[1..])
 }
 

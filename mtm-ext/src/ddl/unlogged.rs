@@ -4,6 +4,7 @@
 use super::{context, emit};
 use crate::pg::catalog::{self, Known, qualified_name};
 use crate::pg::conn::{Conn, ConnError};
+use crate::pg::encoding::{as_database, as_utf8};
 use crate::pg::rights::User;
 use crate::pg::shmem::health::Values;
 use crate::pg::{compat, parse, shmem, sqlrun};
@@ -73,8 +74,7 @@ pub(super) fn gather(table: pg_sys::Oid) {
     unsafe { pg_sys::LockRelationOid(table, pg_sys::AccessExclusiveLock as i32) };
     // On other nodes its name may still be another table's. One that this transaction has made has no rows there.
     let Some(known) = catalog::known_to_others(table) else { return };
-    let name = qualified_name(table);
-    let name = String::from_utf8_lossy(&name).into_owned();
+    let name = as_utf8(&qualified_name(table));
     // A rewrite earlier in this transaction comes first on the peers, too: their rows are moved.
     let moved = is_new(table);
     let mut taken = Vec::new();
@@ -152,7 +152,7 @@ fn old_rows_query(table: &str, name: &str) -> String {
 
 /// The same of this node; `None` if there are none.
 fn old_rows(table: pg_sys::Oid, name: &str) -> Option<String> {
-    let query = parse::c_text(old_rows_query(&table.to_u32().to_string(), name).as_bytes());
+    let query = parse::c_text(&as_database(&old_rows_query(&table.to_u32().to_string(), name)));
     let found = query_as_owner::rows(Question { table, query: &query, values: Values::Ours });
     values(&String::from_utf8_lossy(&found)).next().flatten()
 }
@@ -187,7 +187,7 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
         session_user: context::bootstrap_superuser(),
         current_user: context::role_name(owner.role()),
         security_context: owner.security_context(),
-        text: format!("DO LANGUAGE plpgsql {}", quoted(&body)).into_bytes(),
+        text: as_database(&format!("DO LANGUAGE plpgsql {}", quoted(&body))),
         settings: vec![(b"search_path".to_vec(), b"pg_catalog, pg_temp".to_vec())],
     }));
     emit(&Message::End);

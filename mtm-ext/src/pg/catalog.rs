@@ -1,5 +1,6 @@
 //! Reading the server's catalogs: rows for which it has no cache, and names of relations.
 
+use super::encoding::as_utf8;
 use super::{compat, parse};
 use crate::report;
 use mtm_core::NodeId;
@@ -116,15 +117,6 @@ pub fn known_to_others(relation: Oid) -> Option<Known> {
         pg_sys::UnregisterSnapshot(registered);
         known
     }
-}
-
-/// A name for a connection whose encoding is UTF8.
-fn as_utf8(name: &[u8]) -> String {
-    let name = parse::c_text(name);
-    let (length, encoding) = (name.count_bytes() as i32, pg_sys::pg_enc::PG_UTF8 as i32);
-    // SAFETY: returns the same text, or another one that ends with a zero byte; it is copied at once.
-    let text = unsafe { parse::bytes(pg_sys::pg_server_to_any(name.as_ptr(), length, encoding)) };
-    String::from_utf8_lossy(&text).into_owned()
 }
 
 /// What `read` says of the row with this OID.

@@ -15,6 +15,7 @@ pub mod conn;
 pub mod connecting;
 pub mod control_file;
 mod dns;
+pub mod encoding;
 pub mod held_answer;
 pub mod lock_queue;
 pub mod lockwait;

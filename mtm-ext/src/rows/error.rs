@@ -4,6 +4,7 @@ use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys};
 
 use super::{query_as_owner, types};
+use crate::pg::encoding::{as_database, as_utf8};
 use crate::pg::parse;
 use crate::pg::shmem::health::Values;
 
@@ -119,7 +120,7 @@ pub(super) unsafe fn note_missing(
         let attributes = types::attributes((*slot).tts_tupleDescriptor);
         for &at in places {
             let name = parse::quoted(&parse::bytes(attributes[at].attname.data.as_ptr()));
-            let name = String::from_utf8_lossy(&name).into_owned();
+            let name = as_utf8(&name);
             let column = format!("x.{name}");
             names.push(name);
             if *(*slot).tts_isnull.add(at) {
@@ -138,7 +139,7 @@ pub(super) unsafe fn note_missing(
         }
         let name = (*(*rel).rd_rel).relname.data.as_ptr();
         let table = parse::bytes(pg_sys::quote_qualified_identifier(schema, name));
-        let table = String::from_utf8_lossy(&table).into_owned();
+        let table = as_utf8(&table);
         let query = digest_of_row(&table, &conditions.join(" AND "));
         let (columns, values) = (format!("({})", names.join(", ")), Values::Ours);
         APPLYING.set(((*rel).rd_id.to_u32(), Some(Suspicious { table, columns, query, values })));
@@ -152,7 +153,7 @@ pub(super) unsafe fn note_missing(
 /// # Safety
 /// Inside a transaction.
 unsafe fn equals(column: &str, typid: pg_sys::Oid, literal: &[u8]) -> String {
-    let literal = String::from_utf8_lossy(literal);
+    let literal = as_utf8(literal);
     // SAFETY: catalog look-ups of a type that exists; the server appends to the buffer, which it has made.
     unsafe {
         let known = pg_sys::lookup_type_cache(typid, pg_sys::TYPECACHE_EQ_OPR as i32);
@@ -161,8 +162,9 @@ unsafe fn equals(column: &str, typid: pg_sys::Oid, literal: &[u8]) -> String {
         }
         let flags = pg_sys::FORMAT_TYPE_FORCE_QUALIFY | pg_sys::FORMAT_TYPE_TYPEMOD_GIVEN;
         let name = parse::bytes(pg_sys::format_type_extended(typid, -1, flags as u16));
-        let typed = format!("{literal}::{}", String::from_utf8_lossy(&name));
-        let (column, typed) = (parse::c_text(column.as_bytes()), parse::c_text(typed.as_bytes()));
+        let typed = format!("{literal}::{}", as_utf8(&name));
+        let (column, typed) =
+            (parse::c_text(&as_database(column)), parse::c_text(&as_database(&typed)));
         let buffer = pg_sys::makeStringInfo();
         pg_sys::generate_operator_clause(
             buffer,
@@ -175,7 +177,7 @@ unsafe fn equals(column: &str, typid: pg_sys::Oid, literal: &[u8]) -> String {
         let text = parse::bytes((*buffer).data);
         pg_sys::pfree((*buffer).data.cast());
         pg_sys::pfree(buffer.cast());
-        String::from_utf8_lossy(&text).into_owned()
+        as_utf8(&text)
     }
 }
 

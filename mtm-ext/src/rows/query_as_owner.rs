@@ -171,8 +171,8 @@ pub fn rows(question: Question<'_>) -> Vec<u8> {
 
 /// Executes statements that repair an object on this node, as its owner: its triggers, rules, checks and types are his.
 /// They may change the rows of `table`, and of no other.
-pub fn repair(owner: User, table: Option<Oid>, statements: &str) {
-    let text = parse::c_text(statements.as_bytes());
+pub fn repair(owner: User, table: Option<Oid>, statements: &[u8]) {
+    let text = parse::c_text(statements);
     with_settings(|| {
         // Foreign keys and triggers have done their work on the other nodes.
         set(c"session_replication_role", c"replica", pg_sys::GucContext::PGC_SUSET);
@@ -191,11 +191,11 @@ pub fn repair(owner: User, table: Option<Oid>, statements: &str) {
 }
 
 /// Repairs rows of a table that had this name when it was compared.
-pub fn repair_rows(table: Oid, name: &str, statements: &str) {
+pub fn repair_rows(table: Oid, name: &[u8], statements: &[u8]) {
     // With the locks that they take, the statements find under the name what is found here.
     // SAFETY: inside a transaction.
     unsafe { pg_sys::LockRelationOid(table, pg_sys::RowExclusiveLock as i32) };
-    if find(&parse::c_text(name.as_bytes())) != table {
+    if find(&parse::c_text(name)) != table {
         refuse("the table was renamed meanwhile");
     }
     // SAFETY: a cache look-up.

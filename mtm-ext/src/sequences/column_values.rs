@@ -2,6 +2,7 @@
 //! others had stands only in the columns that take their values from there.
 
 use super::{definition, ereport_spi, last_value};
+use crate::pg::encoding::{SqlText, as_database};
 use crate::pg::parse::c_text;
 use crate::pg::shmem::health::Values;
 use crate::pg::spi::Spi;
@@ -57,7 +58,10 @@ pub(super) fn last_values(
     let columns = Spi::connect(|client| {
         let rows = client.select(COLUMNS, None, &[])?;
         let read = rows.map(|row| {
-            let (name, column) = (row.get::<String>(2)?, row.get::<String>(3)?);
+            let (name, column) = (
+                row.get::<SqlText>(2)?.map(String::from),
+                row.get::<SqlText>(3)?.map(String::from),
+            );
             let table = (row.get::<pg_sys::Oid>(4)?, name.unwrap_or_default());
             Ok((row.get::<pg_sys::Oid>(1)?, table, column.unwrap_or_default()))
         });
@@ -88,7 +92,7 @@ fn last_value(all: &Definition, table: pg_sys::Oid, name: &str, column: &str) ->
         "SELECT pg_catalog.{last}({column})::numeric)::int8 FROM ONLY {name} \
          WHERE {column} BETWEEN '{min}'::int8 AND '{max}'::int8"
     );
-    let query = c_text(query.as_bytes());
+    let query = c_text(&as_database(&query));
     let rows = query_as_owner::rows(Question { table, query: &query, values: Values::Ours });
     core::str::from_utf8(&rows).ok()?.trim_end().parse().ok()
 }

@@ -9,6 +9,7 @@ use crate::ddl::{known_from_library, makes_no_table, replays};
 use crate::locks::proxies;
 use crate::pg::catalog::{self, Known, names, qualified_name};
 use crate::pg::conn::ConnError;
+use crate::pg::encoding::as_utf8;
 use crate::pg::spi::Spi;
 use crate::pg::{compat, parse, session, shmem};
 use crate::report;
@@ -276,7 +277,7 @@ pub(crate) fn floors() -> Vec<(String, i64)> {
             }
         }
         if let Some(used) = used {
-            floors.push((String::from_utf8_lossy(&qualified_name(relid)).into_owned(), used));
+            floors.push((as_utf8(&qualified_name(relid)), used));
         }
     }
     floors
@@ -287,7 +288,7 @@ pub(crate) fn continue_behind(floors: &BTreeMap<String, (i64, i64)>) {
     super::adjust_all(None);
     let _superuser = Superuser::begin();
     for relid in all_sequences() {
-        let name = String::from_utf8_lossy(&qualified_name(relid)).into_owned();
+        let name = as_utf8(&qualified_name(relid));
         let Some((least, most)) = floors.get(&name) else {
             continue;
         };

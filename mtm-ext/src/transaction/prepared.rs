@@ -1,6 +1,7 @@
 //! Prepared transactions.
 
 use super::{commit_record, notify, prepare_reservation};
+use crate::pg::encoding::{as_database, as_utf8};
 use crate::pg::spi::Spi;
 use crate::pg::sqlrun;
 use crate::pg::{sys, walwake, xact};
@@ -130,7 +131,7 @@ pub fn operation(bytes: &[u8]) -> Result<Operation, DecodeError> {
 
 /// A role by its name; an ERROR if there is none.
 pub fn role(name: &str) -> pg_sys::Oid {
-    let name = CString::new(name).expect("a role's name has no zero byte");
+    let name = CString::new(as_database(name)).expect("a role's name has no zero byte");
     // SAFETY: a catalog lookup inside a transaction.
     unsafe { pg_sys::get_role_oid(name.as_ptr(), false) }
 }
@@ -140,7 +141,7 @@ pub fn current_role() -> String {
     // SAFETY: inside a transaction; returns a palloc'd C string that is copied at once.
     unsafe {
         let name = pg_sys::GetUserNameFromId(pg_sys::GetUserId(), false);
-        core::ffi::CStr::from_ptr(name).to_string_lossy().into_owned()
+        as_utf8(core::ffi::CStr::from_ptr(name).to_bytes())
     }
 }
 

@@ -14,6 +14,7 @@ use crate::api::checking::owner_queries;
 use crate::api::checking::tables::literal;
 use crate::health::{self, Cause, Suspect};
 use crate::pg::conn::{Conn, ConnError};
+use crate::pg::encoding::SqlText;
 use crate::pg::shmem::health::Values;
 use crate::pg::spi::Spi;
 use crate::pg::{bgworker, proc, shmem, sqlrun};
@@ -179,7 +180,7 @@ pub fn duplicate(table: u32, detail: &str) -> Option<Suspicious> {
             let table = table.to_string();
             let rows = client.select(UNIQUE_KEY, Some(1), &[table.as_str().into(), detail.into()]);
             let row = rows.ok()?.next()?;
-            let text = |i: usize| row.get::<String>(i).ok().flatten();
+            let text = |i: usize| row.get::<SqlText>(i).ok().flatten().map(String::from);
             let has_expressions = row.get::<bool>(4).ok()??;
             Some((text(1)?, text(2)?, text(3)?, has_expressions))
         })

@@ -30,6 +30,7 @@ mod decided;
 mod defaults_of_others;
 mod definitions;
 mod early;
+mod encodings;
 mod endless;
 mod endurance;
 mod failing;
@@ -179,6 +180,7 @@ const GROUPS: &[&[Check]] = &[
     newer_copies::CHECKS,
     catalogs::CHECKS,
     unlogged::CHECKS,
+    encodings::CHECKS,
     identities::CHECKS,
     keyless::CHECKS,
     foreign::CHECKS,

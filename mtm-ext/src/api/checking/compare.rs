@@ -8,6 +8,7 @@ use super::snapshots;
 use super::tables::{Table, family, list, take};
 use crate::api::require_superuser;
 use crate::pg::conn::ConnError;
+use crate::pg::encoding::{SqlText, as_database};
 use crate::pg::proc;
 use crate::report;
 use crate::rows::query_as_owner;
@@ -38,11 +39,11 @@ fn compare(
 ) -> TableIterator<
     'static,
     (
-        name!(table_name, String),
-        name!(key, Option<String>),
+        name!(table_name, SqlText),
+        name!(key, Option<SqlText>),
         name!(node, i32),
-        name!(problem, String),
-        name!(repair, Option<String>),
+        name!(problem, SqlText),
+        name!(repair, Option<SqlText>),
     ),
 > {
     require_superuser("compare the nodes of a multimaster cluster");
@@ -59,7 +60,10 @@ fn compare(
         |one: &Finding| other.iter().any(|two| two.table == one.table && two.node == one.node);
     found.retain(|one| one.key.is_some() || !is_explained(one));
     found.extend(other);
-    let row = |f: Finding| (f.table, f.key, i32::from(f.node.get()), f.problem, f.repair);
+    let row = |f: Finding| {
+        let [key, repair] = [f.key, f.repair].map(|text| text.map(SqlText::from));
+        (f.table.into(), key, i32::from(f.node.get()), f.problem.into(), repair)
+    };
     TableIterator::new(found.into_iter().map(row))
 }
 
@@ -82,7 +86,8 @@ fn repair_rows(relation: Option<pg_sys::Oid>) -> i64 {
     // One REFRESH repairs all rows of a view.
     repairs.dedup_by(|one, before| one == before && tables[one.0].is_view);
     for (at, statements) in repairs {
-        query_as_owner::repair_rows(tables[at].oid(), &tables[at].name, &statements);
+        let name = as_database(&tables[at].name);
+        query_as_owner::repair_rows(tables[at].oid(), &name, &as_database(&statements));
     }
     i64::try_from(repaired).unwrap_or(i64::MAX)
 }

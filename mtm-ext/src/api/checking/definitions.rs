@@ -8,6 +8,7 @@ use super::snapshots;
 use super::tables::family;
 use crate::api::require_superuser;
 use crate::pg::conn::{ConnError, Rows};
+use crate::pg::encoding::SqlText;
 use crate::pg::rights::User;
 use crate::report;
 use crate::rows::query_as_owner;
@@ -141,7 +142,7 @@ impl From<Difference> for Finding {
 /// Executes a repair with the rights of the object's owner. As a superuser's own statement it would run what the owner
 /// has written with a superuser's.
 #[pg_extern]
-fn repair_definition(owner: pg_sys::Oid, repair: &str, schema: pg_sys::Oid) {
+fn repair_definition(owner: pg_sys::Oid, repair: &[u8], schema: pg_sys::Oid) {
     require_repairer();
     // He may have been given what he has there. His functions can make no use of the right: they write nothing.
     crate::ddl::with_schema(owner, schema, || {
@@ -157,12 +158,12 @@ fn compare_definitions(
 ) -> TableIterator<
     'static,
     (
-        name!(object, String),
+        name!(object, SqlText),
         name!(node, i32),
-        name!(definition, Option<String>),
+        name!(definition, Option<SqlText>),
         name!(other_node, i32),
-        name!(other_definition, Option<String>),
-        name!(repair, Option<String>),
+        name!(other_definition, Option<SqlText>),
+        name!(repair, Option<SqlText>),
     ),
 > {
     require_superuser("compare the nodes of a multimaster cluster");
@@ -173,7 +174,9 @@ fn compare_definitions(
     let row = move |Difference { node, right, what }: Difference| {
         let repair = Some(what.repair_on_node());
         let definitions::Finding { object, found, expected, .. } = what;
-        (object, number(node), found, number(right), expected, repair)
+        let [found, expected, repair] =
+            [found, expected, repair].map(|text| text.map(SqlText::from));
+        (object.into(), number(node), found, number(right), expected, repair)
     };
     TableIterator::new(find(sessions, tables.as_deref()).into_iter().map(row))
 }

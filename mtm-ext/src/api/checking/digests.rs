@@ -7,6 +7,7 @@
 use super::sessions::{Failure, Session, Sessions};
 use super::tables::{Table, take};
 use crate::pg::conn::Rows;
+use crate::pg::encoding;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Rows in a bucket, about.
@@ -48,9 +49,14 @@ pub fn differences(sessions: &mut Sessions, table: &Table) -> Result<Vec<Differe
         true => format!("min(md5({row})) || ' ' || count(*)"),
         false => "count(*)".to_owned(),
     };
+    // They are merged as strings, and other encodings have other orders.
+    let order = match encoding::converts() {
+        true => format!("convert_to(({name}) COLLATE \"C\", 'UTF8')"),
+        false => "1".to_owned(),
+    };
     let query = format!(
         "SELECT ({name}) COLLATE \"C\", {digest}, min(r.ctid) FROM ONLY {} r
-          WHERE {} AND {bucket} = ANY ('{{{}}}') GROUP BY 1 ORDER BY 1",
+          WHERE {} AND {bucket} = ANY ('{{{}}}') GROUP BY 1 ORDER BY {order}",
         table.name,
         table.which,
         suspicious.into_iter().collect::<Vec<_>>().join(",")

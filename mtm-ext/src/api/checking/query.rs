@@ -78,8 +78,8 @@ fn query() -> Query {
 
 /// Whether a query returns the same on all nodes. Warns of the first difference.
 #[pg_extern]
-fn check_query(query_text: &str) -> bool {
-    let text = query_text.as_bytes().to_vec();
+fn check_query(query_text: &[u8]) -> bool {
+    let text = query_text.to_vec();
     let statement = ddl::in_context(text, Shipped::None, Flags::default());
     let (mut sessions, names) = open(&Message::Statement(statement).encode());
     if let Some((one, other)) = first_difference(&names) {

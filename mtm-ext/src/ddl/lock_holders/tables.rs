@@ -2,6 +2,7 @@
 
 use super::dependents::{self, Object};
 use super::views;
+use crate::pg::encoding::SqlText;
 use crate::pg::parse::{bytes, elements, look_up, oids, tag};
 use crate::pg::spi::Spi;
 use crate::pg::{catalog, compat, sqlrun, sys};
@@ -486,11 +487,10 @@ impl Tables {
 
 /// The tables that a query finds for an object.
 fn ask(query: &str, (class, object): Object, name: &[u8]) -> Vec<Oid> {
-    let name = String::from_utf8_lossy(name).into_owned();
     let ask = || {
         Spi::connect(|client| {
-            let rows =
-                client.select(query, None, &[class.into(), object.into(), name.as_str().into()])?;
+            let name = SqlText(name.to_vec());
+            let rows = client.select(query, None, &[class.into(), object.into(), name.into()])?;
             rows.map(|row| row.get::<Oid>(1)).collect::<Result<Vec<_>, spi::Error>>()
         })
     };

@@ -87,18 +87,24 @@ pub(super) unsafe fn locked(
     mode: pg_sys::LOCKMODE,
     right: Right,
 ) -> Oid {
-    loop {
-        // SAFETY: the caller's promise; what is found exists, and is what it was if it is found again with the lock.
-        unsafe {
-            let relation = named(name);
-            if relation == pg_sys::InvalidOid {
+    // SAFETY: the caller's promise; catalog look-ups.
+    let find = || unsafe {
+        match named(name) {
+            // The server says what is missing, or finds what has come meanwhile, or is in `pg_temp`.
+            pg_sys::InvalidOid => {
                 let none = core::ptr::null_mut();
-                // The server says what is missing.
-                return pg_sys::RangeVarGetRelidExtended(name, mode, 0, None, none);
+                pg_sys::RangeVarGetRelidExtended(name, pg_sys::NoLock as i32, 0, None, none)
             }
+            relation => relation,
+        }
+    };
+    loop {
+        let relation = find();
+        // SAFETY: what is found exists, and is what it was if it is found again with the lock.
+        unsafe {
             check(relation, right, pg_sys::GetUserId());
             pg_sys::LockRelationOid(relation, mode);
-            if named(name) == relation {
+            if find() == relation {
                 return relation;
             }
             pg_sys::UnlockRelationOid(relation, mode);

@@ -25,6 +25,7 @@ checks!("no_more_rights":
     sessions_for_everybody,
     roles_that_others_may_not_rename,
     rows_of_a_table_with_a_chosen_name,
+    cast_of_a_foreign_key,
 );
 
 const SOON: Duration = Duration::from_secs(30);
@@ -411,4 +412,28 @@ fn rows_of_a_table_with_a_chosen_name(a: &Arena) -> Result<()> {
     user.run(&lock(other))?;
     holder.run("ROLLBACK")?;
     a.run(1, &format!("DROP TABLE {one}, {other}")).map(drop)
+}
+
+/// Parents are looked for as their owner, who needs the right to the cast.
+fn cast_of_a_foreign_key(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE ROLE fk_cast; CREATE SCHEMA fk_cast AUTHORIZATION fk_cast; SET search_path = fk_cast;
+         CREATE TYPE e AS ENUM ('a'); CREATE FUNCTION f(e) RETURNS int IMMUTABLE RETURN 1;
+         CREATE CAST (e AS int) WITH FUNCTION f AS IMPLICIT; SET ROLE fk_cast;
+         CREATE TABLE p(id int PRIMARY KEY); CREATE TABLE c(id int PRIMARY KEY, p e REFERENCES p);
+         INSERT INTO p VALUES (1)",
+    )?;
+    a.run(1, "INSERT INTO fk_cast.c VALUES (1, 'a')")?;
+    let admin = a.on(2)?;
+    admin.run("SET application_name = mtm_admin")?;
+    admin.run("REVOKE ALL ON FUNCTION fk_cast.f FROM PUBLIC")?;
+    let error = a.on(1)?.refused("INSERT INTO fk_cast.c VALUES (2, 'a')");
+    a.run(1, "DROP SCHEMA fk_cast CASCADE; DROP ROLE fk_cast")?;
+    let error = error?;
+    ensure!(error.state == "42501", "{error}");
+    Ok(())
 }

@@ -5,7 +5,7 @@
 //! transaction in progress deletes: KEY SHARE waits for that one. Updates of other columns, the
 //! usual load of a parent table, are not waited for.
 
-use crate::pg::sys;
+use crate::pg::{rights, sys};
 use pgrx::pg_sys::{self, Oid};
 
 use super::by_query::{Plans, Question, relkind};
@@ -288,6 +288,7 @@ impl Probe {
                     None => value,
                     Some(function) => {
                         let cast = || {
+                            rights::require_call(function);
                             pg_sys::OidFunctionCall3Coll(
                                 function,
                                 pg_sys::InvalidOid,

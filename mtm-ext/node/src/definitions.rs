@@ -52,6 +52,8 @@ pub struct Definition {
     pub schema: Option<String>,
     /// Whether its statements name something that leads to types or code of an ordinary role.
     pub is_untrusted: bool,
+    /// The object without which it cannot be there.
+    pub part_of: Option<String>,
 }
 
 /// Something that one node has otherwise than another one, which is taken for right.
@@ -297,7 +299,7 @@ pub fn texts(objects: &Differing) -> String {
         "WITH d AS MATERIALIZED (\n{ALL}), owners AS MATERIALIZED ({OWNERS}), \
          untrusted AS MATERIALIZED (\n{UNTRUSTED}) \
          SELECT d.object, d.relation, d.definition, d.make, d.change, d.unmake, \
-         coalesce({GRANTOR}, o.name), o.schema, ({IS_UNTRUSTED}) \
+         coalesce({GRANTOR}, o.name), o.schema, ({IS_UNTRUSTED}), d.part_of \
          FROM d LEFT JOIN LATERAL ({OWNER}) AS o(name, schema) ON true \
          WHERE d.object COLLATE \"C\" = ANY ({})",
         array(objects.keys())
@@ -315,9 +317,20 @@ pub fn definitions(rows: Rows) -> BTreeMap<String, Definition> {
         let (make, change, unmake) = (row.next()?, row.next()?, row.next()?);
         let (owner, schema) = (row.next().flatten(), row.next().flatten());
         let is_untrusted = row.next().flatten().is_some();
+        let part_of = row.next().flatten();
         Some((
             object,
-            Definition { relation, text, make, change, unmake, owner, schema, is_untrusted },
+            Definition {
+                relation,
+                text,
+                make,
+                change,
+                unmake,
+                owner,
+                schema,
+                is_untrusted,
+                part_of,
+            },
         ))
     };
     rows.into_iter().filter_map(definition).collect()
@@ -359,10 +372,13 @@ pub fn findings<'a>(
     let names: BTreeSet<&String> = nodes.iter().flat_map(BTreeMap::keys).collect();
     let owners: Vec<&String> =
         names.iter().copied().filter(|name| name.starts_with("owner of ")).collect();
-    // Whether an ordinary role owns it, or its table, on the one node and not on the other.
+    // Whether an ordinary role owns it, its table or what it is a part of, on the one node and not on the other.
     let is_of_another = |name: &str, relation: Option<&String>, on: usize, right: usize| {
+        let whole = [on, right].into_iter().find_map(|at| nodes[at].get(name)?.part_of.as_deref());
         let is_about = |owner: &str, one: &Definition| {
-            owner.strip_prefix("owner of ") == Some(name)
+            owner
+                .strip_prefix("owner of ")
+                .is_some_and(|owned| owned == name || Some(owned) == whole)
                 || relation.is_some() && one.relation.as_ref() == relation
         };
         !name.starts_with("owner of ")

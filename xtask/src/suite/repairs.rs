@@ -15,6 +15,7 @@ checks!("repairs":
     what_needs_his_code_is_advice,
     his_extensions_and_functions_are_not_taken_over,
     names_that_look_temporary,
+    parts_of_what_is_his_there_wait,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -216,5 +217,14 @@ fn names_that_look_temporary(a: &Arena) -> Result<()> {
             (r#"collation rep_a."a pg_temp.b""#, ""),
             (r#"comment on type rep_a."a pg_temp""#, "COMMENT"),
         ],
+    )
+}
+
+fn parts_of_what_is_his_there_wait(a: &Arena) -> Result<()> {
+    proposes(
+        a,
+        "CREATE DOMAIN rep_a.n AS int CONSTRAINT c CHECK (VALUE > 0)",
+        "ALTER DOMAIN rep_a.n DROP CONSTRAINT c; ALTER DOMAIN rep_a.n OWNER TO rep_bob",
+        &[("constraint c on rep_a.n", "-- It has another owner")],
     )
 }

@@ -5,6 +5,7 @@ use super::arena::{Arena, flat, is_retryable};
 use super::checks;
 use super::failing::{admin, all_are_online, stays_out};
 use super::settings::Trio;
+use crate::cluster::Kind;
 use crate::server::{DATABASE, Server};
 use crate::session::Session;
 use crate::wait::until;
@@ -21,6 +22,7 @@ checks!("owners":
     owners_who_may_not_read,
     values_in_errors,
     new_clusters,
+    keys_without_an_operator_of_the_server,
 );
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -335,4 +337,25 @@ fn new_clusters(a: &Arena) -> Result<()> {
     let since = logs(&trio.servers)?;
     trio.works()?;
     ran_as_owner(&trio.servers, &since, &[1, 2, 3])
+}
+
+/// Repairs have only `pg_catalog` on their path.
+fn keys_without_an_operator_of_the_server(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE SCHEMA own_k; SET search_path = own_k, public; CREATE EXTENSION IF NOT EXISTS ltree;
+         CREATE TYPE pair AS (a int, b text); CREATE TYPE e AS ENUM ('x'); CREATE DOMAIN d AS e;
+         CREATE TABLE t(k ltree, p pair, d d, v int, PRIMARY KEY (k, p, d));
+         INSERT INTO t VALUES ('a.b', '(1,%)', 'x', 1), ('a.c', '(,)', 'x', 2)",
+    )?;
+    let admin = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?;
+    admin.run("UPDATE own_k.t SET k = 'z' WHERE v = 2; UPDATE own_k.t SET v = 0")?;
+    let repaired = admin.run("SELECT mtm.repair_rows('own_k.t')");
+    let same = a.expect("SELECT k, v FROM own_k.t ORDER BY v", "a.b,1;a.c,2");
+    a.run(1, "DROP SCHEMA own_k CASCADE")?;
+    repaired?;
+    same
 }

@@ -21,6 +21,8 @@ pub struct Column {
     /// Whether values can only be given when a row is inserted.
     pub always: bool,
     in_key: bool,
+    /// Whether an `=` of the server's own compares it with a literal, if it is in the key.
+    has_equality: bool,
 }
 
 /// The condition for all rows.
@@ -115,9 +117,11 @@ impl Table {
             "SELECT quote_ident(a.attname), coalesce(nullif(t.typbasetype, 0), t.oid)::regtype,
                     a.attgenerated <> '', a.attidentity = 'a', coalesce(a.attnum = ANY (k.key), false),
                     CASE WHEN coalesce(nullif(t.typbasetype, 0), t.oid) < 16384
-                         THEN format_type(coalesce(nullif(t.typbasetype, 0), t.oid), -1) END
+                         THEN format_type(coalesce(nullif(t.typbasetype, 0), t.oid), -1) END,
+                    t.typcategory <> 'C' AND (t.typcategory <> 'E' OR t.typtype = 'e')
+                      AND (t.oid < 16384 OR k.indclass[array_position(k.key, a.attnum) - 1] < 16384)
                FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
-               LEFT JOIN (SELECT (i.indkey::int2[])[0:i.indnkeyatts - 1] AS key FROM pg_index i
+               LEFT JOIN (SELECT (i.indkey::int2[])[0:i.indnkeyatts - 1] AS key, i.indclass FROM pg_index i
                            WHERE i.indrelid = {oid} AND i.indisunique AND i.indisvalid AND i.indimmediate
                              AND i.indpred IS NULL AND i.indexprs IS NULL
                              AND NOT EXISTS (SELECT FROM pg_attribute n
@@ -128,11 +132,12 @@ impl Table {
             oid = self.oid
         ))?;
         let column = |row| {
-            let [name, base, generated, always, in_key, own_type] = take(row);
+            let [name, base, generated, always, in_key, own_type, has_equality] = take(row);
             let is = |text: String| text == "t";
             let (generated, always) = (is(generated), is(always));
             let own_type = Some(own_type).filter(|name| !name.is_empty());
-            Column { name, base, own_type, generated, always, in_key: is(in_key) }
+            let (in_key, has_equality) = (is(in_key), is(has_equality));
+            Column { name, base, own_type, generated, always, in_key, has_equality }
         };
         self.columns = rows.into_iter().map(column).collect();
         Ok(())
@@ -232,8 +237,7 @@ impl Table {
         if !self.has_key() {
             return format!("md5({})", self.row());
         }
-        let (forms, values): (Vec<_>, Vec<_>) =
-            self.key().map(|c| (c.equals(" = "), c.shown())).unzip();
+        let (forms, values): (Vec<_>, Vec<_>) = self.key().map(|c| (c.finds(), c.shown())).unzip();
         format!("format({}, {})", literal(&forms.join(" AND ")), values.join(", "))
     }
 
@@ -298,6 +302,15 @@ impl Column {
     fn equals(&self, is: &str) -> String {
         let value = if self.is_bare() { "%s" } else { "%L" };
         format!("{}{is}{value}", self.name.replace('%', "%%"))
+    }
+
+    /// The same as a condition for a key. Where the server has no operator, texts are compared: in another schema
+    /// a name could lead to anybody's.
+    fn finds(&self) -> String {
+        match self.has_equality {
+            true => self.equals(" = "),
+            false => format!("pg_catalog.format('%%s', {}) = %L", self.name.replace('%', "%%")),
+        }
     }
 
     /// The column's name, what is given, and the literal of its value in `r`, as an expression.

@@ -58,6 +58,17 @@ fn is_new(relation: pg_sys::Oid) -> bool {
     }
 }
 
+/// Whether this transaction has added, dropped or altered a column of the table.
+fn has_changed_columns(table: pg_sys::Oid) -> bool {
+    let (columns, index) = (pg_sys::AttributeRelationId, pg_sys::AttributeRelidNumIndexId);
+    // SAFETY: inside a transaction; only the header of each row is read.
+    unsafe {
+        catalog::scan(columns, Some(index.into()), [(1, table)], core::ptr::null_mut(), |row| {
+            pg_sys::TransactionIdIsCurrentTransactionId((*(*row).t_data).t_choice.t_heap.t_xmin)
+        })
+    }
+}
+
 /// Before SET LOGGED: takes the rows that other nodes have of this table. They lose them when they
 /// execute the statement, and get all of them from here.
 pub(super) fn gather(table: pg_sys::Oid) {
@@ -258,6 +269,14 @@ fn take(
         let rows = fetch(&mut conn)?;
         if rows.is_empty() {
             return Ok(state);
+        }
+        if has_changed_columns(table) {
+            report::error(
+                PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+                format!("cannot take the rows of unlogged table {name} from node {node}"),
+                "This transaction has changed the table's columns, and those rows have the old ones.",
+                "Run SET LOGGED first, and change the columns afterwards.",
+            );
         }
         let rows: Vec<_> = values(&rows).flatten().map(String::into_bytes).collect();
         rows::store(table, &rows);

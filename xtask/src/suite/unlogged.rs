@@ -2,7 +2,7 @@
 
 use super::arena::Arena;
 use super::checks;
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use std::time::Duration;
 
 checks!("unlogged":
@@ -17,6 +17,7 @@ checks!("unlogged":
     written_meanwhile,
     written_afterwards,
     rewritten_just_before,
+    columns_changed_just_before,
     rows_are_taken_as_they_are,
 );
 
@@ -64,11 +65,33 @@ fn rewritten_just_before(a: &Arena) -> Result<()> {
     for id in a.ids() {
         a.run(id, &format!("INSERT INTO u_moved VALUES ({id}, 0)"))?;
     }
+    a.run(2, "BEGIN; CLUSTER u_moved USING u_moved_pkey; ALTER TABLE u_moved SET LOGGED; COMMIT")?;
+    a.expect("SELECT count(*), sum(v) FROM u_moved", "3,0")
+}
+
+/// The rows of other nodes still have the old columns.
+fn columns_changed_just_before(a: &Arena) -> Result<()> {
+    let both = |change: &str| {
+        format!("BEGIN; ALTER TABLE u_cents {change}; ALTER TABLE u_cents SET LOGGED; COMMIT")
+    };
+    let convert = "ALTER v TYPE int USING v * 100";
+    a.run(1, "CREATE UNLOGGED TABLE u_cents(id int PRIMARY KEY, v int)")?;
+    a.run(1, "INSERT INTO u_cents VALUES (1, 1)")?;
+    for change in [convert, "DROP v, ADD w int"] {
+        let Err(error) = a.on(2)?.run(&both(change)) else {
+            bail!("after {change}: {}", a.same("TABLE u_cents")?);
+        };
+        ensure!(error.state == "0A000", "{error}");
+    }
+    a.run(1, &both(convert))?;
+    a.expect("TABLE u_cents", "1,100")?;
+    // As the hint has it.
+    a.run(1, "ALTER TABLE u_cents SET UNLOGGED")?;
     a.run(
         2,
-        "BEGIN; ALTER TABLE u_moved ALTER v TYPE bigint; ALTER TABLE u_moved SET LOGGED; COMMIT",
+        &format!("BEGIN; ALTER TABLE u_cents SET LOGGED; ALTER TABLE u_cents {convert}; COMMIT"),
     )?;
-    a.expect("SELECT count(*), sum(v) FROM u_moved", "3,0")
+    a.expect("TABLE u_cents", "1,10000")
 }
 
 /// Rows that other nodes are still writing are waited for.

@@ -80,7 +80,8 @@ pub(super) fn raise_rolled_back(gid: Gid, cause: Option<Cause>) -> ! {
     };
     if !conflict {
         shmem::counters().ended(End::RolledBack);
-    } else if !super::row_locks::lost() {
+    } else if !shmem::row_locks(|locks| locks.lost(proc::my_procno() as usize)) {
+        // One that had taken the risk with an optimistic lock is no conflict that anybody could avoid.
         shmem::counters().ended(End::Conflict);
     }
     if let Some(winner) = cause.as_ref().and_then(winner) {

@@ -158,11 +158,6 @@ pub fn count() -> u32 {
     }
 }
 
-/// The votes have refused this session's transaction for a conflict. Returns whether it had taken that risk.
-pub(super) fn lost() -> bool {
-    LOCKS.get() && shmem::row_locks(|locks| locks.lost(proc::my_procno() as usize))
-}
-
 /// A subtransaction of this session begins.
 pub fn part_begins() {
     let count = count();

@@ -243,6 +243,9 @@ impl Client<'_> {
                     .map_err(before)
                     .and_then(|()| self.two_phases(&session, token))
             }
+            Body::List { steps } if level == Level::ReadCommitted && self.dice.once_in(2) => {
+                self.single_append(&session, steps)
+            }
             _ => transaction(&session, level, |session| self.inside(session, level, body)),
         };
         self.session = Some(session);
@@ -282,22 +285,42 @@ impl Client<'_> {
         Ok(())
     }
 
-    fn list_step(&mut self, session: &Session, steps: &mut Vec<Step>) -> Result<(), SqlError> {
+    fn some_list(&mut self) -> u64 {
         let epoch = self.orders.appends.load(Ordering::SeqCst) / APPENDS;
-        let key = epoch * LISTS + self.dice.below(LISTS);
+        epoch * LISTS + self.dice.below(LISTS)
+    }
+
+    /// Recorded whether its append succeeds or not: the value would be nobody's otherwise.
+    fn value_to_append(&self, key: u64, steps: &mut Vec<Step>) -> u64 {
+        self.orders.appends.fetch_add(1, Ordering::SeqCst);
+        let value = self.orders.token();
+        steps.push(Step::Append(key, value));
+        value
+    }
+
+    /// An UPDATE outside of BEGIN, which may take an optimistic lock, and which the server may execute again.
+    fn single_append(&mut self, session: &Session, steps: &mut Vec<Step>) -> Result<(), Failure> {
+        let key = self.some_list();
+        let seen = read_list(session, key).map_err(before)?;
+        if seen.is_empty() {
+            steps.push(Step::Read(key, seen));
+            return Ok(());
+        }
+        let value = self.value_to_append(key, steps);
+        let sql = format!("UPDATE lists SET value = value || ',{value}' WHERE key = {key}");
+        session.run(&sql).map(drop).map_err(at_commit)
+    }
+
+    fn list_step(&mut self, session: &Session, steps: &mut Vec<Step>) -> Result<(), SqlError> {
+        let key = self.some_list();
         if self.dice.once_in(2) {
-            self.orders.appends.fetch_add(1, Ordering::SeqCst);
-            let value = self.orders.token();
-            // Recorded whether it succeeds or not: the value would be nobody's otherwise.
-            steps.push(Step::Append(key, value));
+            let value = self.value_to_append(key, steps);
             session.run(&format!(
                 "INSERT INTO lists AS l VALUES ({key}, '{value}')
                  ON CONFLICT (key) DO UPDATE SET value = l.value || ',' || excluded.value"
             ))?;
         } else {
-            let sql = format!("SELECT value FROM lists WHERE key = {key}");
-            let seen = super::state::list(&session.one(&sql)?);
-            steps.push(Step::Read(key, seen));
+            steps.push(Step::Read(key, read_list(session, key)?));
         }
         Ok(())
     }
@@ -310,6 +333,10 @@ impl Client<'_> {
             self.session = None;
         }
     }
+}
+
+fn read_list(session: &Session, key: u64) -> Result<Vec<u64>, SqlError> {
+    Ok(super::state::list(&session.one(&format!("SELECT value FROM lists WHERE key = {key}"))?))
 }
 
 fn number(text: &str) -> i64 {

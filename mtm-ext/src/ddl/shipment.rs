@@ -168,6 +168,8 @@ unsafe fn alter_table(stmt: *mut pg_sys::AlterTableStmt) -> (Rows, Flags) {
     for command in unsafe { elements::<pg_sys::AlterTableCmd>((*stmt).cmds) } {
         // SAFETY: as above.
         let kind = unsafe { (*command).subtype };
+        // SAFETY: as above.
+        unsafe { unlogged::note(command) };
         // If no rewrite follows, asking for its rows costs nothing.
         let unpredictable = match kind {
             // A default, an identity, a serial or the default of a domain.

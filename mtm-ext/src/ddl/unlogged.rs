@@ -11,7 +11,7 @@ use crate::pg::{compat, parse, shmem, sqlrun};
 use crate::report;
 use crate::rows::query_as_owner::{self, Question};
 use crate::rows::{self, query_as_user};
-use crate::transaction::peer_sessions;
+use crate::transaction::{peer_sessions, statement_hooks};
 use mtm_core::NodeId;
 use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
 use pgrx::{PgSqlErrorCode, ereport, pg_sys};
@@ -58,8 +58,33 @@ fn is_new(relation: pg_sys::Oid) -> bool {
     }
 }
 
-/// Whether this transaction has added, dropped or altered a column of the table.
+thread_local! {
+    /// The last transaction after whose ALTER TABLE the text of an old row did not say what the row has become.
+    static RESHAPED: Cell<Option<u32>> = const { Cell::new(None) };
+}
+
+/// Before a command of ALTER TABLE.
+///
+/// # Safety
+/// It is live.
+pub(super) unsafe fn note(command: *const pg_sys::AlterTableCmd) {
+    use pg_sys::AlterTableType::{AT_AddColumn, AT_AlterColumnType, AT_DropColumn};
+    // SAFETY: the caller's promise; a new type comes as a column, whose default is the expression of USING.
+    let reshapes = unsafe {
+        let (kind, column) = ((*command).subtype, (*command).def.cast::<pg_sys::ColumnDef>());
+        [AT_AddColumn, AT_DropColumn].contains(&kind)
+            || kind == AT_AlterColumnType && !(*column).raw_default.is_null()
+    };
+    if reshapes {
+        RESHAPED.set(Some(statement_hooks::transaction()));
+    }
+}
+
+/// Whether this transaction may have added, dropped or computed a column of the table, perhaps through a parent.
 fn has_changed_columns(table: pg_sys::Oid) -> bool {
+    if RESHAPED.get() != Some(statement_hooks::transaction()) {
+        return false;
+    }
     let (columns, index) = (pg_sys::AttributeRelationId, pg_sys::AttributeRelidNumIndexId);
     // SAFETY: inside a transaction; only the header of each row is read.
     unsafe {
@@ -279,6 +304,8 @@ fn take(
             );
         }
         let rows: Vec<_> = values(&rows).flatten().map(String::into_bytes).collect();
-        rows::store(table, &rows);
+        // As they were written. The path stays the session's, for the functions of indexes.
+        let [_path, literals @ ..] = context::LITERALS;
+        context::with_settings(&literals, || rows::store(table, &rows));
     }
 }

@@ -18,6 +18,7 @@ checks!("unlogged":
     written_afterwards,
     rewritten_just_before,
     columns_changed_just_before,
+    whatever_the_session_has_set,
     rows_are_taken_as_they_are,
 );
 
@@ -65,7 +66,10 @@ fn rewritten_just_before(a: &Arena) -> Result<()> {
     for id in a.ids() {
         a.run(id, &format!("INSERT INTO u_moved VALUES ({id}, 0)"))?;
     }
-    a.run(2, "BEGIN; CLUSTER u_moved USING u_moved_pkey; ALTER TABLE u_moved SET LOGGED; COMMIT")?;
+    a.run(
+        2,
+        "BEGIN; ALTER TABLE u_moved ALTER v TYPE bigint; ALTER TABLE u_moved SET LOGGED; COMMIT",
+    )?;
     a.expect("SELECT count(*), sum(v) FROM u_moved", "3,0")
 }
 
@@ -92,6 +96,12 @@ fn columns_changed_just_before(a: &Arena) -> Result<()> {
         &format!("BEGIN; ALTER TABLE u_cents SET LOGGED; ALTER TABLE u_cents {convert}; COMMIT"),
     )?;
     a.expect("TABLE u_cents", "1,10000")
+}
+
+fn whatever_the_session_has_set(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE UNLOGGED TABLE u_nulls(v text[]); INSERT INTO u_nulls VALUES ('{NULL}')")?;
+    a.run(2, "SET array_nulls = off; ALTER TABLE u_nulls SET LOGGED")?;
+    a.expect("SELECT v[1] IS NULL FROM u_nulls", "t")
 }
 
 /// Rows that other nodes are still writing are waited for.

@@ -304,7 +304,9 @@ fn a_view_is_filled_with_what_its_owner_trusts(a: &Arena) -> Result<()> {
     old.server.session(1)?.run(
         "CREATE ROLE ctl_viewer; CREATE SCHEMA AUTHORIZATION ctl_viewer; SET ROLE ctl_viewer; SET search_path = ctl_viewer;
          CREATE FUNCTION f(varchar) RETURNS text LANGUAGE sql AS 'SELECT lower($1)';
-         CREATE MATERIALIZED VIEW v AS SELECT f('A')",
+         CREATE TABLE t(v varchar PRIMARY KEY); INSERT INTO t VALUES ('A'), ('B'); CREATE POLICY p ON t USING (v = 'A');
+         ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+         CREATE MATERIALIZED VIEW v AS SELECT f(v) FROM t",
     )?;
     old.owner()?.run(
         "CREATE FUNCTION public.lower(varchar) RETURNS text LANGUAGE sql AS 'SELECT current_user::text';

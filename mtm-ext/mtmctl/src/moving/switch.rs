@@ -74,10 +74,12 @@ fn compare_all(sides: &Sides) -> Result<()> {
             ),
             (false, _) => ("", ""),
         };
+        // It has what its owner may see. A superuser's would run other roles' policies, through their views.
+        let policies = if is_ordinary { "SET row_security = on; " } else { "" };
         let step = Step::begin(&refresh);
         sides
             .new
-            .ask(&format!("{path}{refresh}"), &[("view", view)])
+            .ask(&format!("{policies}{path}{refresh}"), &[("view", view)])
             .with_context(|| format!("the new side failed in {refresh}{advice}"))?;
         step.end();
     }

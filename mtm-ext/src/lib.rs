@@ -88,6 +88,7 @@ extern "C-unwind" fn _PG_init() {
     sequences::init();
     ddl::publications::init();
     rows::query_as_owner::init();
+    rows::repair_policies::init();
     rows::init();
     rows::custom_settings::init();
     hook::init();

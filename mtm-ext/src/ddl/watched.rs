@@ -52,7 +52,7 @@ thread_local! {
 }
 
 /// The one that is running.
-pub(super) fn repair() -> Option<Repair> {
+pub(crate) fn repair() -> Option<Repair> {
     REPAIR.get()
 }
 

@@ -33,6 +33,7 @@ mod open_table;
 pub mod query_as_owner;
 pub mod query_as_user;
 mod range_functions;
+pub mod repair_policies;
 mod replica_identity;
 mod send_plan;
 pub mod shared_caches;

@@ -24,8 +24,8 @@ use core::ffi::{CStr, c_char, c_int};
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
 
-/// Names are the server's own, and values are written in the same way on all nodes.
-const SETTINGS: [(&CStr, &CStr); 7] = [
+/// Names are the server's own, and values are written and read in the same way on all nodes.
+const SETTINGS: [(&CStr, &CStr); 10] = [
     (c"search_path", c"pg_catalog, pg_temp"),
     (c"standard_conforming_strings", c"on"),
     (c"DateStyle", c"ISO, YMD"),
@@ -33,6 +33,9 @@ const SETTINGS: [(&CStr, &CStr); 7] = [
     (c"TimeZone", c"UTC"),
     (c"extra_float_digits", c"1"),
     (c"bytea_output", c"hex"),
+    (c"array_nulls", c"on"),
+    (c"lc_monetary", c"C"),
+    (c"xmloption", c"content"),
 ];
 
 static mut PREVIOUS: pg_sys::get_relation_info_hook_type = None;
@@ -198,11 +201,7 @@ pub fn repair_rows(table: Oid, name: &[u8], statements: &[u8]) {
     if find(&parse::c_text(name)) != table {
         refuse("the table was renamed meanwhile");
     }
-    // SAFETY: a cache look-up.
-    let is_view = unsafe { pg_sys::get_rel_relkind(table) } as u8 == pg_sys::RELKIND_MATVIEW;
-    // A view is filled with what its owner may see, as on the other nodes.
-    let owner = User::of_owner(table);
-    repair(if is_view { owner } else { owner.past_policies() }, Some(table), statements);
+    repair(User::of_owner(table), Some(table), statements);
 }
 
 /// Runs `work` as the owner of a table, connected to the server's programming interface. The table is locked

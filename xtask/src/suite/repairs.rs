@@ -16,6 +16,10 @@ checks!("repairs":
     his_extensions_and_functions_are_not_taken_over,
     names_that_look_temporary,
     parts_of_what_is_his_there_wait,
+    what_his_tables_refer_to_is_advice,
+    rows_are_found_without_his_casts,
+    rows_are_mended_past_no_policy_of_others,
+    rows_are_mended_whatever_the_session_has_set,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -226,5 +230,71 @@ fn parts_of_what_is_his_there_wait(a: &Arena) -> Result<()> {
         "CREATE DOMAIN rep_a.n AS int CONSTRAINT c CHECK (VALUE > 0)",
         "ALTER DOMAIN rep_a.n DROP CONSTRAINT c; ALTER DOMAIN rep_a.n OWNER TO rep_bob",
         &[("constraint c on rep_a.n", "-- It has another owner")],
+    )
+}
+
+/// The server checks his foreign key again, and plans a query of his table for that.
+fn what_his_tables_refer_to_is_advice(a: &Arena) -> Result<()> {
+    proposes(
+        a,
+        "CREATE TABLE rep_a.p(id bigint PRIMARY KEY); GRANT REFERENCES ON rep_a.p TO rep_bob; SET ROLE rep_bob;
+         CREATE TABLE rep_b.c(id int PRIMARY KEY, p int REFERENCES rep_a.p); CREATE INDEX ON rep_b.c(id) WHERE rep_b.who()",
+        "ALTER TABLE rep_a.p ALTER id TYPE int",
+        &[("column rep_a.p.id", ADVICE)],
+    )
+}
+
+/// With him and what is `made`, rows of `table` are `changed` on node 2, and repaired in the same session.
+fn mends_rows(a: &Arena, made: &str, changed: &str, table: &str) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, &format!("{BOB}; {made}"))?;
+    let admin = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?.patience(PATIENCE);
+    admin.run(&format!("{changed}; SET rep.unread = on"))?;
+    let repaired = admin.run(&format!("SELECT mtm.repair_rows('{table}')"));
+    let same = a.same(&format!("SELECT r::text FROM {table} AS r ORDER BY 1"));
+    a.run(1, "DROP SCHEMA rep_a, rep_b CASCADE; DROP OWNED BY rep_bob; DROP ROLE rep_bob")?;
+    repaired?;
+    same.map(drop)
+}
+
+/// With an implicit one the server would compare the keys as texts.
+fn rows_are_found_without_his_casts(a: &Arena) -> Result<()> {
+    mends_rows(
+        a,
+        "CREATE TABLE rep_a.t(k rep_b.e PRIMARY KEY, v int); INSERT INTO rep_a.t VALUES ('a', 1); SET ROLE rep_bob;
+         CREATE FUNCTION rep_b.said(rep_b.e) RETURNS text RETURN CASE WHEN rep_b.who() THEN 'a' END;
+         CREATE CAST (rep_b.e AS text) WITH FUNCTION rep_b.said AS IMPLICIT",
+        "UPDATE rep_a.t SET v = 2",
+        "rep_a.t",
+    )
+}
+
+/// His own policy is passed. The one behind another role's view holds for his rules and checks.
+fn rows_are_mended_past_no_policy_of_others(a: &Arena) -> Result<()> {
+    let forced = "ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY";
+    for looks in [
+        "CREATE RULE r AS ON INSERT TO rep_b.t DO ALSO SELECT secret::int FROM rep_a.v;
+         ALTER TABLE rep_b.t ENABLE ALWAYS RULE r",
+        "ALTER TABLE rep_b.t ADD CHECK (query_to_xml('TABLE rep_a.v', true, true, '')::text !~ 'hush')",
+    ] {
+        let made = format!(
+            "CREATE TABLE rep_a.s AS SELECT 'hush' AS secret; ALTER TABLE rep_a.s {forced}, OWNER TO pg_checkpoint;
+             CREATE VIEW rep_a.v AS TABLE rep_a.s; ALTER VIEW rep_a.v OWNER TO pg_checkpoint;
+             GRANT SELECT ON rep_a.v TO rep_bob; SET ROLE rep_bob;
+             CREATE TABLE rep_b.t AS SELECT 1 AS v; ALTER TABLE rep_b.t {forced}; {looks}"
+        );
+        mends_rows(a, &made, "UPDATE rep_b.t SET v = 2", "rep_b.t").context(looks)?;
+    }
+    Ok(())
+}
+
+fn rows_are_mended_whatever_the_session_has_set(a: &Arena) -> Result<()> {
+    mends_rows(
+        a,
+        "CREATE TABLE rep_a.t(id int PRIMARY KEY, v text[], x xml); INSERT INTO rep_a.t VALUES (1, '{NULL}', 'a<b/>')",
+        "DELETE FROM rep_a.t; SET array_nulls = off; SET xmloption = document",
+        "rep_a.t",
     )
 }

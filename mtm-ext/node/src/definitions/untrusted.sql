@@ -18,6 +18,9 @@ WITH RECURSIVE named(class, oid, schema, name, owner) AS (
           WHERE classid = f.class AND objid = f.oid AND deptype IN ('a', 'i')
             AND refclassid IN ('pg_class'::regclass, 'pg_type'::regclass)
           UNION ALL
+         -- When a table changes, the server may query those that refer to it.
+         SELECT f.class, confrelid FROM pg_constraint WHERE f.class = 'pg_class'::regclass AND conrelid = f.oid AND contype = 'f'
+          UNION ALL
          SELECT f.class, inhparent FROM pg_inherits WHERE f.class = 'pg_class'::regclass AND inhrelid = f.oid) AS n(class, oid)
 )
 SELECT DISTINCT concat(n.schema::regnamespace, '.', n.name) AS name FROM found JOIN named AS n USING (class, oid)

@@ -21,7 +21,8 @@ pub struct Column {
     /// Whether values can only be given when a row is inserted.
     pub always: bool,
     in_key: bool,
-    /// Whether an `=` of the server's own compares it with a literal, if it is in the key.
+    /// Whether an `=` of the server's own compares it with a literal, if it is in the key. Not where a third role owns
+    /// the type: with a cast of his the server would choose another one.
     has_equality: bool,
 }
 
@@ -120,6 +121,8 @@ impl Table {
                          THEN format_type(coalesce(nullif(t.typbasetype, 0), t.oid), -1) END,
                     t.typcategory <> 'C' AND (t.typcategory <> 'E' OR t.typtype = 'e')
                       AND (t.oid < 16384 OR k.indclass[array_position(k.key, a.attnum) - 1] < 16384)
+                      AND (SELECT b.typtype <> 'd' AND pg_has_role(b.typowner, c.relowner, 'USAGE') FROM pg_type b, pg_class c
+                            WHERE b.oid = coalesce(nullif(t.typbasetype, 0), t.oid) AND c.oid = a.attrelid)
                FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
                LEFT JOIN (SELECT (i.indkey::int2[])[0:i.indnkeyatts - 1] AS key, i.indclass FROM pg_index i
                            WHERE i.indrelid = {oid} AND i.indisunique AND i.indisvalid AND i.indimmediate

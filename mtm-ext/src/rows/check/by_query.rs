@@ -14,10 +14,10 @@ use crate::rows::{error, function_rights, query_as_owner, target};
 /// How many plans are kept.
 const PLANS_MAX: usize = 256;
 
-/// Plans by their text.
+/// Plans by their question. Its text is not enough: that names only the types to which parameters are cast.
 #[derive(Default)]
 pub(super) struct Plans {
-    plans: HashMap<CString, Plan>,
+    plans: HashMap<Question, Plan>,
 }
 
 /// A plan, and the path with which it was made. With another one the server would make it anew, without the
@@ -45,6 +45,7 @@ pub(super) struct Condition {
 
 /// `SELECT 1 FROM table WHERE conditions`, locking what it finds. Parameters are `$1` and so on,
 /// of these types.
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct Question {
     text: CString,
     types: Vec<Oid>,
@@ -278,14 +279,14 @@ impl Plans {
     unsafe fn plan(&mut self, question: &Question) -> pg_sys::SPIPlanPtr {
         // SAFETY: kept plans belong to the process until they are freed here.
         unsafe {
-            if let Some(plan) = self.plans.get(&question.text) {
+            if let Some(plan) = self.plans.get(question) {
                 if plan.path.as_c_str() == function_rights::current()
                     && pg_sys::SPI_plan_is_valid(plan.plan)
                 {
                     return plan.plan;
                 }
                 pg_sys::SPI_freeplan(plan.plan);
-                self.plans.remove(&question.text);
+                self.plans.remove(question);
             }
             if self.plans.len() >= PLANS_MAX {
                 self.forget();
@@ -309,7 +310,7 @@ impl Plans {
             }
             query_as_owner::allow_access(plan);
             let path = function_rights::current().to_owned();
-            self.plans.insert(question.text.clone(), Plan { plan, path });
+            self.plans.insert(question.clone(), Plan { plan, path });
             plan
         }
     }

@@ -116,8 +116,8 @@ impl Row<'_> {
         let names = differing.iter().map(|c| c.name.as_str()).collect::<Vec<_>>().join(", ");
         let problem = format!("differs on node {node} in {names}");
         if differing.iter().any(|column| column.always) {
-            let insert = self.insert()?.unwrap_or_default();
-            return Ok((problem, Some(format!("DELETE FROM ONLY {table} WHERE {name}; {insert}"))));
+            let replace = |insert| format!("DELETE FROM ONLY {table} WHERE {name}; {insert}");
+            return Ok((problem, self.insert()?.map(replace)));
         }
         let set = differing.iter().map(|column| match column.generated {
             true => literal(&format!("{} = DEFAULT", column.name)),

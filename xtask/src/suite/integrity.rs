@@ -27,6 +27,8 @@ checks!("integrity":
     emptied_beside_rows_that_stay,
     parents_behind_a_position,
     children_whose_owner_may_not_update,
+    children_of_different_types,
+    old_orphans_in_a_rewritten_table,
 );
 
 /// An UNLOGGED table refers to one that is emptied; its rows are on one node only.
@@ -477,4 +479,38 @@ fn children_whose_owner_may_not_update(a: &Arena) -> Result<()> {
     }
     a.expect("SELECT (SELECT count(*) FROM i_list), (SELECT count(*) FROM i_entry)", "0,0")?;
     a.run(1, "DROP TABLE i_entry, i_list; DROP OWNED BY i_owner; DROP ROLE i_owner").map(drop)
+}
+
+/// Peers ask for the parents of both with the same words.
+fn children_of_different_types(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE DOMAIN ty_d AS numeric; CREATE TABLE ty_p(k numeric PRIMARY KEY) PARTITION BY RANGE (k);
+         CREATE TABLE ty_all PARTITION OF ty_p DEFAULT; INSERT INTO ty_p VALUES (1);
+         CREATE TABLE ty_one(k ty_d REFERENCES ty_p); CREATE TABLE ty_other(k bigint REFERENCES ty_p)",
+    )?;
+    a.on(1)?
+        .run("BEGIN; INSERT INTO ty_one VALUES (1); INSERT INTO ty_other VALUES (1); COMMIT")?;
+    a.expect("SELECT * FROM ty_one, ty_other", "1,1")
+}
+
+/// A foreign key that is NOT VALID asks nothing of the rows that were there before it.
+fn old_orphans_in_a_rewritten_table(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE nv_p(k int PRIMARY KEY); INSERT INTO nv_p VALUES (1);
+         CREATE TABLE nv_c(id serial PRIMARY KEY, k int, v int); INSERT INTO nv_c(k) VALUES (2);
+         ALTER TABLE nv_c ADD FOREIGN KEY (k) REFERENCES nv_p DEFERRABLE NOT VALID",
+    )?;
+    for rewrite in ["ALTER v TYPE bigint", "ADD r float8 DEFAULT random()"] {
+        a.on(1)?.run(&format!(
+            "BEGIN; INSERT INTO nv_c(k) VALUES (1); ALTER TABLE nv_c {rewrite}; COMMIT"
+        ))?;
+    }
+    // What is put off may still get its parent after a schema change.
+    a.on(1)?.run(
+        "BEGIN; SET CONSTRAINTS ALL DEFERRED; INSERT INTO nv_c(k) VALUES (3); COMMENT ON TABLE nv_p IS 'late';
+         INSERT INTO nv_p VALUES (3); COMMIT",
+    )?;
+    a.expect("SELECT count(*) FROM nv_c", "4")
 }

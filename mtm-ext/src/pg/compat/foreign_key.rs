@@ -15,6 +15,8 @@ pub struct ForeignKeyRow {
     pub of: pg_sys::Oid,
     /// The last columns are periods: those of parents together must cover the child's.
     pub period: bool,
+    /// Otherwise it is NOT VALID: rows from before it need no parent.
+    pub is_validated: bool,
     pub child_columns: Vec<i16>,
     pub parent_columns: Vec<i16>,
     /// Operators parent = child, and parent = parent.
@@ -83,6 +85,7 @@ pub unsafe fn foreign_key(constraint: pg_sys::Oid) -> Option<ForeignKeyRow> {
             set.as_mut_ptr(),
         );
         let count = count as usize;
+        let validated = pg_sys::get_attnum((*tuple).t_tableOid, c"convalidated".as_ptr());
         let row = ForeignKeyRow {
             name: name.to_string_lossy().into_owned(),
             child: oid(CONRELID),
@@ -91,6 +94,7 @@ pub unsafe fn foreign_key(constraint: pg_sys::Oid) -> Option<ForeignKeyRow> {
             of: oid(CONPARENTID),
             // There are none before version 18.
             period: CONPERIOD != 0 && attribute(CONPERIOD).value() != 0,
+            is_validated: attribute(validated).value() != 0,
             child_columns: conkey[..count].to_vec(),
             parent_columns: confkey[..count].to_vec(),
             parent_child: pf[..count].to_vec(),

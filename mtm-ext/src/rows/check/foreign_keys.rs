@@ -221,6 +221,7 @@ pub(super) unsafe fn check_parents(
     constraint: &Constraint,
     plans: &mut Plans,
     rows: &[pg_sys::ItemPointerData],
+    mut violated: impl FnMut(&ForeignKeyRow, *mut pg_sys::TupleTableSlot),
 ) {
     let key = &constraint.key;
     // SAFETY: the caller's promise.
@@ -233,7 +234,7 @@ pub(super) unsafe fn check_parents(
             // A null frees from the constraint; MATCH FULL has seen to it that all are null.
             let Some(values) = reader.read(*row, itself, &key.child_columns) else { continue };
             if !parents.hold(&values, plans) {
-                orphan(key, reader.slot);
+                violated(key, reader.slot);
             }
         }
         reader.close();
@@ -251,6 +252,7 @@ pub(super) unsafe fn check_children(
     constraint: &Constraint,
     plans: &mut Plans,
     rows: &[pg_sys::ItemPointerData],
+    mut violated: impl FnMut(&ForeignKeyRow, *mut pg_sys::TupleTableSlot),
 ) {
     let (key, declared) = (&constraint.key, &constraint.declared);
     // SAFETY: the caller's promise.
@@ -269,7 +271,7 @@ pub(super) unsafe fn check_children(
                 let (operators, types) = (&declared.parent_child, &constraint.child_types);
                 let mut parents = Parents::open(declared, operators, types, children.len());
                 if !children.iter().all(|child| parents.hold(child, plans)) {
-                    has_children(key, reader.slot);
+                    violated(key, reader.slot);
                 }
                 parents.close();
                 continue;
@@ -277,7 +279,7 @@ pub(super) unsafe fn check_children(
             // First, as PostgreSQL does it: the parent has an index, its children need not have one.
             let replaced = parents.as_mut().is_some_and(|parents| parents.hold(&values, plans));
             if !replaced && plans.ask(&constraint.children, &values) {
-                has_children(key, reader.slot);
+                violated(key, reader.slot);
             }
         }
         reader.close();
@@ -322,7 +324,9 @@ pub(super) unsafe fn check_whole(number: Oid, constraint: &Constraint, plans: &m
                         }
                     }
                 } else {
-                    check_parents(child, constraint, plans, &all_rows(child));
+                    check_parents(child, constraint, plans, &all_rows(child), |key, row| {
+                        orphan(key, row)
+                    });
                 }
             }
         }
@@ -373,7 +377,7 @@ unsafe fn all_rows(rel: pg_sys::Relation) -> Vec<pg_sys::ItemPointerData> {
 
 /// # Safety
 /// The slot holds the child.
-unsafe fn orphan(key: &ForeignKeyRow, slot: *mut pg_sys::TupleTableSlot) -> ! {
+pub(super) unsafe fn orphan(key: &ForeignKeyRow, slot: *mut pg_sys::TupleTableSlot) -> ! {
     // SAFETY: the caller's promise.
     let row = unsafe { shown(slot, &key.child_columns) };
     let detail = format!(
@@ -386,7 +390,7 @@ unsafe fn orphan(key: &ForeignKeyRow, slot: *mut pg_sys::TupleTableSlot) -> ! {
 
 /// # Safety
 /// The slot holds the parent as it was.
-unsafe fn has_children(key: &ForeignKeyRow, slot: *mut pg_sys::TupleTableSlot) -> ! {
+pub(super) unsafe fn has_children(key: &ForeignKeyRow, slot: *mut pg_sys::TupleTableSlot) -> ! {
     // SAFETY: the caller's promise.
     let row = unsafe { shown(slot, &key.parent_columns) };
     let detail = format!(

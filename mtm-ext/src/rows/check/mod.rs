@@ -24,6 +24,7 @@ pub(super) use rules::{Rule, is_of_parent, rules};
 
 use super::invalidation::may_be_stale;
 use super::open_table::Open;
+use crate::pg::compat;
 use by_query::Plans;
 use foreign_keys::Constraint;
 
@@ -176,10 +177,8 @@ impl Pending {
         // SAFETY: the snapshot is for functions of types; checks take their own.
         unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) }
         for (key, group) in core::mem::take(&mut self.groups) {
-            if due(key.0, &group) {
-                // SAFETY: the caller's promise.
-                unsafe { self.check_group(key, &group) }
-            } else {
+            // SAFETY: the caller's promise.
+            if !unsafe { self.check_group(key, &group, due(key.0, &group)) } {
                 later.insert(key, group);
             }
         }
@@ -188,18 +187,27 @@ impl Pending {
         self.groups = later;
     }
 
+    /// Returns whether it is done with. What is not due yet is tried if its foreign key is NOT VALID: after a rewrite
+    /// these rows could not be told from old ones, which need no parent.
+    ///
     /// # Safety
     /// Inside a transaction with an active snapshot.
-    unsafe fn check_group(&mut self, (relid, want, number): (u32, Want, u32), group: &Group) {
-        let (relid, number) = (Oid::from(relid), Oid::from(number));
+    unsafe fn check_group(&mut self, key: (u32, Want, u32), group: &Group, is_due: bool) -> bool {
+        let (relid, want, number) = (Oid::from(key.0), key.1, Oid::from(key.2));
         // SAFETY: the table is locked since its rows were changed; it may have been dropped.
         unsafe {
+            let is_not_valid = || compat::foreign_key(number).is_some_and(|key| !key.is_validated);
+            if !is_due && (want == Want::Unique || !is_not_valid()) {
+                return false;
+            }
             let rel = pg_sys::try_table_open(relid, pg_sys::AccessShareLock as i32);
             if rel.is_null() {
-                return;
+                return true;
             }
             let rewritten = (*(*rel).rd_rel).relfilenode != group.storage;
+            let mut is_done = true;
             match want {
+                _ if rewritten && !is_due => is_done = false,
                 // Rewriting has built the index anew and would have found the duplicate.
                 Want::Unique if rewritten || by_query::relkind(number) == 0 => {}
                 Want::Unique => rules::recheck_unique(rel, number, &group.rows),
@@ -215,18 +223,26 @@ impl Pending {
                         }
                     }
                     if let Some(constraint) = self.constraints.get(&number.to_u32()) {
-                        let plans = &mut self.plans;
+                        let (plans, rows) = (&mut self.plans, &group.rows);
+                        let violated = |key: &_, row| match want {
+                            _ if !is_due => is_done = false,
+                            Want::Parent => foreign_keys::orphan(key, row),
+                            _ => foreign_keys::has_children(key, row),
+                        };
                         match want {
                             _ if rewritten => foreign_keys::check_whole(number, constraint, plans),
                             Want::Parent => {
-                                foreign_keys::check_parents(rel, constraint, plans, &group.rows);
+                                foreign_keys::check_parents(rel, constraint, plans, rows, violated);
                             }
-                            _ => foreign_keys::check_children(rel, constraint, plans, &group.rows),
+                            _ => {
+                                foreign_keys::check_children(rel, constraint, plans, rows, violated)
+                            }
                         }
                     }
                 }
             }
             pg_sys::table_close(rel, pg_sys::NoLock as i32);
+            is_done
         }
     }
 }

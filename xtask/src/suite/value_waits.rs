@@ -10,6 +10,7 @@ checks!("value_waits":
     a_moved_row_is_not_taken_for_deleted,
     values_of_updates_and_merges,
     values_of_moved_rows,
+    many_rows_move_in_one_merge,
     nothing_is_computed_twice,
     values_that_stay_ask_nobody,
 );
@@ -139,4 +140,19 @@ fn values_that_stay_ask_nobody(a: &Arena) -> Result<()> {
     let got = after(a, &format!("UPDATE vw_stay SET id = id, name = name; {insert}"), insert)?;
     ensure!(got == "23505", "{got}");
     Ok(())
+}
+
+/// Out of a partition with another order of columns: what converts them must outlive the first row.
+fn many_rows_move_in_one_merge(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE vw_many(id int PRIMARY KEY, t text) PARTITION BY RANGE (id); CREATE TABLE vw_from(t text, id int NOT NULL);
+         ALTER TABLE vw_many ATTACH PARTITION vw_from FOR VALUES FROM (0) TO (100);
+         CREATE TABLE vw_to PARTITION OF vw_many DEFAULT; INSERT INTO vw_many SELECT generate_series(1, 20), 'x'",
+    )?;
+    a.on(2)?.run(
+        "MERGE INTO vw_many USING generate_series(1, 20) AS i ON id = i
+         WHEN MATCHED THEN UPDATE SET id = id + 100, t = repeat('x', i * 50)",
+    )?;
+    a.expect("SELECT count(*) FROM vw_to WHERE t = repeat('x', (id - 100) * 50)", "20")
 }

@@ -257,15 +257,17 @@ unsafe fn lock_replaced(
         {
             return new_rows::lock(plan, state, new, Source::Replaces(info, old));
         }
+        // The server keeps all this, and MERGE comes here with the memory of one row.
+        let before = pg_sys::MemoryContextSwitchTo((*estate).es_query_cxt);
         if (*state).mt_partition_tuple_routing.is_null() {
             let table = (*root).ri_RelationDesc;
-            let before = pg_sys::MemoryContextSwitchTo((*estate).es_query_cxt);
             (*state).mt_partition_tuple_routing =
                 compat::ExecSetupPartitionTupleRouting(estate, table);
             (*state).mt_root_tuple_slot = pg_sys::table_slot_create(table, core::ptr::null_mut());
-            pg_sys::MemoryContextSwitchTo(before);
         }
-        let Some(map) = pg_sys::ExecGetChildToRootMap(info).as_ref() else {
+        let map = pg_sys::ExecGetChildToRootMap(info);
+        pg_sys::MemoryContextSwitchTo(before);
+        let Some(map) = map.as_ref() else {
             return new_rows::lock(plan, state, new, Source::Moves);
         };
         let moved = pg_sys::execute_attr_map_slot(map.attrMap, new, (*state).mt_root_tuple_slot);

@@ -120,7 +120,20 @@ unsafe fn may_be_repeated(plan: *const pg_sys::PlannedStmt) -> bool {
             && !pg_sys::InLocalUserIdChange()
             && xact::full_xid().is_none()
             && session::replicates()
+            && has_own_text(&*pg_sys::ActivePortal)
     }
+}
+
+/// A driver can bind what PREPARE has made. The text of that is all that stood around the PREPARE.
+///
+/// # Safety
+/// A portal that runs.
+unsafe fn has_own_text(portal: &pg_sys::PortalData) -> bool {
+    let name = portal.prepStmtName;
+    // SAFETY: the caller's promise: a C string; null if there is no such statement any more.
+    name.is_null()
+        || unsafe { pg_sys::FetchPreparedStatement(name, false).as_ref() }
+            .is_some_and(|statement| !statement.from_sql)
 }
 
 /// # Safety

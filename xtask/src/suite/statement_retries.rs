@@ -11,6 +11,7 @@ checks!("statement_retries":
     the_client_gets_the_last_answer,
     what_must_not_be_done_twice,
     several_in_one_pipeline,
+    prepared_by_sql_and_bound_by_a_driver,
     errors_of_the_second_execution,
     the_loser_is_told_what_and_who,
     no_other_row_is_named,
@@ -341,4 +342,17 @@ fn one_table_from_all_nodes(a: &Arena) -> Result<()> {
         format!("ALTER TABLE str_columns ADD IF NOT EXISTS c{round} int")
     })?;
     a.expect("SELECT relnatts FROM pg_class WHERE relname = 'str_columns'", "6")
+}
+
+/// The server knows such a statement by the whole text in which its PREPARE stood.
+fn prepared_by_sql_and_bound_by_a_driver(a: &Arena) -> Result<()> {
+    table(a, "str_bound")?;
+    let session = client(a)?;
+    let replace = "DO $$ BEGIN EXECUTE (
+        SELECT format('INSERT INTO str_bound_log VALUES (1); DEALLOCATE %1$I; PREPARE %1$I AS %2$s', name, statement)
+          FROM pg_prepared_statements WHERE statement LIKE 'UPDATE%'); END $$";
+    let update = || session.execute_after("UPDATE str_bound SET n = n + 1", replace);
+    let answer = loses(a, "str_bound", "UPDATE str_bound SET n = 10", update)?;
+    ensure!(answer.as_ref().is_err_and(|error| error.state == "40001"), "{answer:?}");
+    a.expect("SELECT count(*) FROM str_bound_log", "1")
 }

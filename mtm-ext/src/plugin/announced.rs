@@ -125,9 +125,14 @@ pub(super) unsafe extern "C-unwind" fn message(
         } else if transactional && prefix == LOCK_PREFIX.as_bytes() {
             let plugin = plugin(ctx);
             if plugin.current.as_ref().is_some_and(|current| !current.failed) {
-                locks::take(plugin, plugin.said.rows(), content);
-                if plugin.buffer.len() >= PIECE_BYTES && !plugin.group.is_replaying() {
-                    send_piece(ctx, false);
+                let is_group = plugin.group.is_replaying();
+                match locks::take(plugin, plugin.said.rows(), content) {
+                    Ok(_) if plugin.buffer.len() >= PIECE_BYTES && !is_group => {
+                        send_piece(ctx, false)
+                    }
+                    Ok(_) => {}
+                    Err(error) if is_group => plugin.group.fail(error.to_string()),
+                    Err(error) => send_unshippable(ctx, &error.to_string()),
                 }
             }
         } else if transactional && prefix == NOTIFY_PREFIX.as_bytes() {

@@ -2,7 +2,7 @@
 //! [`crate::locks::for_update`].
 
 use super::state::Plugin;
-use crate::rows::Encoded;
+use crate::rows::{Encoded, Unshippable};
 use mtm_logrep::ddl::Rows;
 use mtm_logrep::lock::RowLock;
 use pgrx::pg_sys;
@@ -11,20 +11,24 @@ use pgrx::pg_sys;
 ///
 /// # Safety
 /// Within the callback of a transactional message, with its content.
-pub(super) unsafe fn take(plugin: &mut Plugin, rows: Rows, content: &[u8]) -> Encoded {
+pub(super) unsafe fn take(
+    plugin: &mut Plugin,
+    rows: Rows,
+    content: &[u8],
+) -> Result<Encoded, Unshippable> {
     let lock = match RowLock::decode(content) {
         Ok(lock) => lock,
         Err(error) => pgrx::error!("malformed row lock in the WAL: {error}"),
     };
     if rows == Rows::None {
-        return Encoded::Skipped;
+        return Ok(Encoded::Skipped);
     }
     // SAFETY: the caller's promise: the catalog is as it was when the message was written. The copy
     // is aligned as the server wants it, and freed with the callback's memory at the latest.
     unsafe {
         let relation = pg_sys::RelationIdGetRelation(pg_sys::Oid::from(lock.table));
         if relation.is_null() {
-            return Encoded::Skipped;
+            return Ok(Encoded::Skipped);
         }
         let data = pg_sys::palloc(lock.row.len()).cast::<u8>();
         data.copy_from_nonoverlapping(lock.row.as_ptr(), lock.row.len());

@@ -275,10 +275,14 @@ unsafe fn append_message(
             }
             let before = (plugin.buffer.len(), plugin.streams.speaks_of);
             speak_of(plugin, speaker(txn));
-            if locks::take(plugin, rows, content) == Encoded::Skipped {
-                take_back(plugin, before);
-            } else if plugin.buffer.len() >= PIECE_BYTES {
-                send_part(ctx);
+            match locks::take(plugin, rows, content) {
+                Ok(Encoded::Appended) if plugin.buffer.len() >= PIECE_BYTES => send_part(ctx),
+                Ok(Encoded::Appended) => {}
+                Ok(Encoded::Skipped) => take_back(plugin, before),
+                Err(error) => {
+                    take_back(plugin, before);
+                    plugin.streams.current().fail(speaker(txn), error.to_string());
+                }
             }
             return;
         }

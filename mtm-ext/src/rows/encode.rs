@@ -261,6 +261,9 @@ impl RowEncoder {
 
     /// Appends the lock of a row; `row` has at least what identifies it.
     ///
+    /// # Errors
+    /// As [`Self::encode_change`].
+    ///
     /// # Safety
     /// In a callback of a transaction, in which `relation` is open; the row is of this table.
     pub unsafe fn encode_lock(
@@ -269,7 +272,7 @@ impl RowEncoder {
         row: pg_sys::HeapTuple,
         strength: Strength,
         out: &mut Vec<u8>,
-    ) -> Encoded {
+    ) -> Result<Encoded, Unshippable> {
         // SAFETY: the caller's promise; the context switched to is ours and switched back from.
         unsafe {
             let before = pg_sys::MemoryContextSwitchTo(self.scratch);
@@ -282,8 +285,8 @@ impl RowEncoder {
                 self.is_local,
                 self.parent,
             );
-            let skip = plan.skip || plan.identity == Identity::Nothing;
-            if !skip {
+            let mut encoded = Ok(Encoded::Skipped);
+            if !plan.skip && plan.identity != Identity::Nothing {
                 self.old.take(row, relation);
                 let mut w = RowWriter::new(out);
                 if plan.described.0 != transaction {
@@ -293,11 +296,14 @@ impl RowEncoder {
                     self.described += 1;
                 }
                 w.lock(plan.described.1, strength);
-                put_old(&mut w, plan, &self.old);
+                encoded = unless_unwritable(|| {
+                    put_old(&mut w, plan, &self.old);
+                    Ok(Encoded::Appended)
+                });
             }
             pg_sys::MemoryContextSwitchTo(before);
             pg_sys::MemoryContextReset(self.scratch);
-            if skip { Encoded::Skipped } else { Encoded::Appended }
+            encoded
         }
     }
 

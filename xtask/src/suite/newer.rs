@@ -16,6 +16,7 @@ checks!("newer":
     merge_into_views,
     copy_without_bad_lines,
     identities_in_partitions,
+    identities_of_half_detached_partitions,
     transaction_timeout_spares_the_cluster,
     triggers_on_login,
     triggers_on_login_that_are_not_committed,
@@ -405,4 +406,20 @@ fn loaded_from_an_older_version(a: &Arena) -> Result<()> {
     let older = OtherVersion::start(a, "older", USUAL, Kind::Multimaster)?;
     let old = Arena::new(older.cluster()?);
     super::backups::in_own_cluster(a, "newer", |new| super::backups::moved(&old, new))
+}
+
+/// Such a partition has no ancestor in which the server could look for the sequence.
+fn identities_of_half_detached_partitions(a: &Arena) -> Result<()> {
+    if major() < 17 {
+        return Ok(());
+    }
+    let (admin, reader) = (super::failing::admin(a, 1)?, a.on(1)?);
+    a.run(1, "CREATE TABLE n_half(id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE n_half_1 PARTITION OF n_half FOR VALUES IN (1)")?;
+    reader.run("BEGIN; TABLE n_half")?;
+    admin.run("SET lock_timeout = '100ms'")?;
+    admin.refused("ALTER TABLE n_half DETACH PARTITION n_half_1 CONCURRENTLY")?;
+    reader.run("ROLLBACK")?;
+    let error = reader.refused("ALTER TABLE n_half_1 ALTER id SET INCREMENT BY 2")?;
+    ensure!(error.state == "55000", "{error}");
+    a.run(1, "DROP TABLE n_half_1, n_half").map(drop)
 }

@@ -136,13 +136,22 @@ pub unsafe fn rebuild_indexes(table: pg_sys::Oid) {
 /// The sequence of an identity column, if it is one.
 ///
 /// # Safety
-/// Inside a transaction; the table exists and is locked.
+/// Inside a transaction.
 pub unsafe fn identity_sequence(table: pg_sys::Oid, column: i16) -> pg_sys::Oid {
-    // SAFETY: the caller's promise.
+    let lock = pg_sys::AccessShareLock as c_int;
+    // SAFETY: the caller's promise. For a partition the server goes to the last ancestor, without a look whether there
+    // is one; there is none while it is being detached.
     unsafe {
-        let relation = pg_sys::relation_open(table, pg_sys::NoLock as c_int);
-        let sequence = pg_sys::getIdentitySequence(relation, column, true);
-        pg_sys::relation_close(relation, pg_sys::NoLock as c_int);
+        let relation = pg_sys::try_relation_open(table, lock);
+        if relation.is_null() {
+            return pg_sys::InvalidOid;
+        }
+        let is_partition = (*(*relation).rd_rel).relispartition;
+        let sequence = match is_partition && super::get_partition_ancestors(table).is_null() {
+            true => pg_sys::InvalidOid,
+            false => pg_sys::getIdentitySequence(relation, column, true),
+        };
+        pg_sys::relation_close(relation, lock);
         sequence
     }
 }

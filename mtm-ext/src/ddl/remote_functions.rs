@@ -359,6 +359,17 @@ unsafe fn prepared(
         let raw = parse_one(CStr::from_ptr(text)).expect("one statement");
         let queries =
             pg_sys::pg_analyze_and_rewrite_fixedparams(raw, text, types.as_ptr(), count, none);
+        let target = elements::<pg_sys::Query>(queries)[0].read().targetList;
+        let found = (*elements::<pg_sys::TargetEntry>(target)[0]).expr.cast::<pg_sys::FuncExpr>();
+        // Rows of another type would be read as this one's.
+        if (*found).xpr.type_ != NodeTag::T_FuncExpr || (*found).funcid != (*call).funcid {
+            report::error(
+                PgSqlErrorCode::ERRCODE_AMBIGUOUS_FUNCTION,
+                "the name of a remote function means another one now",
+                "",
+                "Prepare the statement anew.",
+            );
+        }
         // Without the values: the planner would call some functions itself.
         let plans = pg_sys::pg_plan_queries(queries, text, 0, core::ptr::null_mut());
         let params = pg_sys::makeParamList(count);

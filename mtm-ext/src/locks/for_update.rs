@@ -203,10 +203,11 @@ unsafe fn write(strength: Strength, relation: pg_sys::Relation, slot: *mut pg_sy
     // SAFETY: the caller's promise; the slot's arrays have as many elements as the table columns.
     unsafe {
         pg_sys::slot_getallattrs(slot);
-        let desc = (*relation).rd_att;
+        let key = pg_sys::RelationGetIndexAttrBitmap(relation, IDENTITY);
+        // The slot keeps its own. The table's may be replaced whenever a lock is taken.
+        let desc = (*slot).tts_tupleDescriptor;
         let n = (*desc).natts as usize;
         let mut nulls = core::slice::from_raw_parts((*slot).tts_isnull, n).to_vec();
-        let key = pg_sys::RelationGetIndexAttrBitmap(relation, IDENTITY);
         if !key.is_null() {
             for (i, null) in nulls.iter_mut().enumerate() {
                 let member = i as c_int + 1 - pg_sys::FirstLowInvalidHeapAttributeNumber;

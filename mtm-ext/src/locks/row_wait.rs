@@ -590,8 +590,7 @@ unsafe fn hashed(of: Oid, collation: Oid) -> Option<Hashed> {
 unsafe fn all_of(relation: pg_sys::Relation) -> Vec<(i16, Hashed)> {
     // SAFETY: the caller's promise; the types of its columns exist.
     unsafe {
-        let columns =
-            compat::attributes((*relation).rd_att).iter().filter(|column| !column.attisdropped);
+        let columns = compat::columns(relation).into_iter().filter(|column| !column.attisdropped);
         columns
             .filter_map(|column| {
                 Some((column.attnum, hashed(column.atttypid, column.attcollation)?))

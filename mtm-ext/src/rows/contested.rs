@@ -46,13 +46,16 @@ impl Wanted {
     }
 }
 
-/// The transaction that has written the row in a slot.
+/// The transaction that has written the row in a slot. None if it is empty, as after the search for a row without a key.
 ///
 /// # Safety
-/// The slot is a table's own kind, and has a row.
+/// The slot is a table's own kind.
 pub(super) unsafe fn writer(slot: *mut pg_sys::TupleTableSlot) -> pg_sys::TransactionId {
     // SAFETY: the caller's promise: the row is not copied, and nothing but its header is read.
     unsafe {
+        if u32::from((*slot).tts_flags) & pg_sys::TTS_FLAG_EMPTY != 0 {
+            return pg_sys::InvalidTransactionId;
+        }
         (*(*pg_sys::ExecFetchSlotHeapTuple(slot, false, core::ptr::null_mut())).t_data)
             .t_choice
             .t_heap

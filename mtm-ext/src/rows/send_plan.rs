@@ -124,7 +124,9 @@ impl SendPlan {
             let (identity, key) = identity(relation);
             self.identity = identity;
             let mut described = Vec::new();
-            for (at, att) in types::attributes((*relation).rd_att).iter().enumerate() {
+            // Their names are used after the loop.
+            let attributes = compat::columns(relation);
+            for (at, att) in attributes.iter().enumerate() {
                 let number = i32::from(att.attnum) - pg_sys::FirstLowInvalidHeapAttributeNumber;
                 let key = pg_sys::bms_is_member(number, key);
                 // Generated columns, too: their functions may read what each node has of its own. The

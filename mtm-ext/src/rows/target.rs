@@ -72,7 +72,7 @@ impl Target {
             let context = memory_context(parent, c"mtm apply target");
             let (mut columns, mut keys) = (Vec::new(), Vec::new());
             let mut domains = Domains::default();
-            let attributes = types::attributes((*rel).rd_att);
+            let attributes = &compat::columns(rel);
             for column in remote.columns() {
                 let Some((at, att)) = attributes.iter().enumerate().find(|(_, a)| {
                     !a.attisdropped
@@ -165,7 +165,7 @@ pub(crate) fn may_call(table: Oid) -> bool {
     // SAFETY: inside a transaction; closed as it was opened.
     unsafe {
         let rel = pg_sys::table_open(table, pg_sys::AccessShareLock as i32);
-        let found = has_users_types(types::attributes((*rel).rd_att)) || has_expressions(rel);
+        let found = has_users_types(&compat::columns(rel)) || has_expressions(rel);
         pg_sys::table_close(rel, pg_sys::NoLock as i32);
         found
     }

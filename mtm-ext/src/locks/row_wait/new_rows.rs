@@ -324,7 +324,7 @@ impl Target {
         // SAFETY: the caller's promise: there are so many indexes, each with what is known of it.
         unsafe {
             let relation = (*info).ri_RelationDesc;
-            let columns = compat::attributes((*relation).rd_att);
+            let columns = compat::columns(relation);
             let is_generated = |number: &i16| {
                 *number > 0 && columns[usize::from(number.unsigned_abs()) - 1].attgenerated != 0
             };

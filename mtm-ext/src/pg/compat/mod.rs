@@ -213,6 +213,16 @@ impl Checked {
     }
 }
 
+/// A copy of a table's columns, for who looks into the catalog meanwhile. That may free their description even while
+/// the table is locked, as after somebody's VALIDATE CONSTRAINT.
+///
+/// # Safety
+/// The table is open.
+pub unsafe fn columns(table: pg_sys::Relation) -> Vec<pg_sys::FormData_pg_attribute> {
+    // SAFETY: the caller's promise.
+    unsafe { attributes((*table).rd_att) }.to_vec()
+}
+
 /// Whether rows have nothing in this column: it is computed when they are read, since version 18.
 pub const fn is_virtual(column: &pg_sys::FormData_pg_attribute) -> bool {
     column.attgenerated as u8 == b'v'

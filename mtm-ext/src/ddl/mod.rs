@@ -50,6 +50,7 @@ mod from_current;
 mod generated_names;
 mod grant;
 mod grant_targets;
+mod harmless_look;
 mod hash_partitions;
 mod if_exists;
 mod impersonation;

@@ -67,6 +67,7 @@ extern "C-unwind" fn note(
         crate::transaction::single_statement::calls(object);
         crate::transaction::log_messages::allowed(object);
         large_objects::called(object);
+        super::harmless_look::calls(object);
         crate::rows::custom_settings::function_prepared(object);
         super::compiled_functions::called(object);
         super::replay_timeout::prepared(object);

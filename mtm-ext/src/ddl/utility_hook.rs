@@ -190,7 +190,7 @@ unsafe extern "C-unwind" fn before(
             computes = unsafe { partition_bounds::are_sound((*pstmt).utilityStmt) };
             Running::default()
         });
-        // What a function has written before the error is not taken back, so the statement must not end well.
+        // Its limits were not computed, so the statement must not end well.
         unsound = looked.refused;
     }
     // SAFETY: the server's arguments.
@@ -348,9 +348,10 @@ unsafe fn look(
 }
 
 /// Runs `look`. What the server refuses meanwhile is for the server to say, when it comes to that
-/// itself: then the error has its position and all its fields. Nothing is rolled back: if `look` may
-/// come upon a user's function, [`Running::refused`] must be raised in the end.
+/// itself: then the error has its position and all its fields. Nothing is rolled back: once `look` has
+/// come upon a user's function, an error is raised at once.
 fn attempt(look: impl FnOnce() -> Running) -> Running {
+    let _look = super::harmless_look::Look::begin();
     let (mut user, mut security) = (pg_sys::InvalidOid, 0);
     // SAFETY: pointers to our variables; nest level and owner end below or with the transaction.
     let (level, parent, owner) = unsafe {
@@ -362,7 +363,9 @@ fn attempt(look: impl FnOnce() -> Running) -> Running {
     };
     let running = PgTryBuilder::new(AssertUnwindSafe(look))
         .catch_others(|error| match error {
-            CaughtError::PostgresError(ref report) if is_about_statement(report) => {
+            CaughtError::PostgresError(ref report)
+                if is_about_statement(report) && super::harmless_look::is_harmless() =>
+            {
                 Running { refused: Some(error), ..Running::default() }
             }
             error => error.rethrow(),

@@ -355,7 +355,7 @@ fn values_that_cannot_be_written(a: &Arena) -> Result<()> {
     ensure!(error.to_string().contains("cannot be sent to other nodes"), "{error}");
     // Without a key, a lock travels with all values of its row.
     session.run("CREATE TABLE k (v pair)")?;
-    let admin = super::failing::admin(a, 1)?.patience(std::time::Duration::from_secs(120));
+    let admin = super::failing::admin(a, 1)?.patience(Duration::from_secs(120));
     admin.run("INSERT INTO cn_values.k VALUES ((0, ('x' || repeat('0', 270000000))::varbit))")?;
     let error = session.refused("SELECT FROM k FOR UPDATE; INSERT INTO t VALUES (1)")?;
     ensure!(error.to_string().contains("cannot be sent to other nodes"), "{error}");

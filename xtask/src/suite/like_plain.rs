@@ -19,6 +19,7 @@ checks!("like_plain":
     random_transactions,
     refused_change_leaves_no_role,
     endless_recursion_is_an_error,
+    functions_that_fail_in_a_constant,
 );
 
 /// A plain server beside the cluster, for as long as a check runs.
@@ -310,4 +311,26 @@ fn endless_recursion_is_an_error(a: &Arena) -> Result<()> {
         }
     }
     a.run(1, "DROP TABLE lp_deep; DROP FUNCTION lp_again").map(drop)
+}
+
+/// A view is read once before the server reads it. These fail with workers under way, and with a page locked.
+fn functions_that_fail_in_a_constant(a: &Arena) -> Result<()> {
+    let session = a.on(1)?;
+    session.run(
+        "CREATE TABLE lp_zero AS SELECT 0 AS a FROM generate_series(1, 1000);
+         CREATE TABLE lp_json(id int PRIMARY KEY, a json[] UNIQUE); INSERT INTO lp_json VALUES (1, '{1}');
+         CREATE FUNCTION lp_runs(text) RETURNS bool LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; RETURN true; END';
+         CREATE DOMAIN lp_runs AS text CHECK (lp_runs(VALUE))",
+    )?;
+    session.run("SET parallel_setup_cost = 0; SET parallel_tuple_cost = 0; SET min_parallel_table_scan_size = 0")?;
+    for (sql, state) in [
+        ("SELECT sum(1 / a) FROM lp_zero", "22012"),
+        ("INSERT INTO lp_json VALUES (2, '{2}')", "42883"),
+    ] {
+        let error = session
+            .refused(&format!(r#"CREATE VIEW lp_fails AS SELECT $${{"{sql}"}}$$::lp_runs[]"#))?;
+        ensure!(error.state == state, "{sql}: {error}");
+    }
+    session.run("DROP TABLE lp_zero, lp_json")?;
+    Ok(())
 }

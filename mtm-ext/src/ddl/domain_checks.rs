@@ -143,6 +143,9 @@ unsafe fn set_valid(constraint: Oid) {
         let (mut value, mut is_null) = (pg_sys::Datum::from(true), false);
         let catalog = pg_sys::table_open(CONSTRAINTS, lock);
         let row = pg_sys::SearchSysCacheCopy(cache, constraint.into(), none, none, none);
+        if row.is_null() {
+            pgrx::error!("cache lookup failed for constraint {}", constraint.to_u32());
+        }
         let row = pg_sys::heap_modify_tuple_by_cols(
             row,
             (*catalog).rd_att,

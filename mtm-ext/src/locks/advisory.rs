@@ -94,11 +94,22 @@ pub unsafe fn exchange(call: *mut pg_sys::FuncExpr) {
         };
         let ours = our_function(*ours);
         if ours != pg_sys::InvalidOid {
-            let (none, value) = (pg_sys::InvalidOid, pg_sys::Datum::from(*bits));
-            let how = pg_sys::makeConst(pg_sys::INT4OID, -1, none, 4, value, false, true);
-            (*call).args = pg_sys::lappend((*call).args, how.cast());
+            (*call).args = with_integer((*call).args, (*bits).into());
             (*call).funcid = ours;
         }
+    }
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn with_integer(
+    arguments: *mut pg_sys::List,
+    value: pg_sys::Datum,
+) -> *mut pg_sys::List {
+    // SAFETY: the arguments of a call, in the planner's memory.
+    unsafe {
+        let last =
+            pg_sys::makeConst(pg_sys::INT4OID, -1, pg_sys::InvalidOid, 4, value, false, true);
+        pg_sys::lappend(arguments, last.cast())
     }
 }
 

@@ -115,7 +115,10 @@ pub(in crate::ddl) unsafe fn lock_shared(stmt: *const pg_sys::Node) {
                     // He would keep the first one of a list while he waits for the next.
                     let (role, user) =
                         (pg_sys::get_role_oid((*role).priv_name, true), pg_sys::GetUserId());
-                    if pg_sys::is_admin_of_role(user, role) || compat::may_rename_role(role, user) {
+                    if role != pg_sys::InvalidOid
+                        && (pg_sys::is_admin_of_role(user, role)
+                            || compat::may_rename_role(role, user))
+                    {
                         lock(pg_sys::AuthIdRelationId, role, 0);
                     }
                 }

@@ -19,7 +19,9 @@ pub(super) fn read_by(view: Oid) -> Option<(Vec<Read>, Oid)> {
     let role = unsafe {
         let relation = pg_sys::RelationIdGetRelation(view);
         let form = &*relation.as_ref()?.rd_rel;
-        let role = (form.relkind as u8 == pg_sys::RELKIND_VIEW).then(|| {
+        // One that is being dropped may have lost its rule.
+        let is_view = form.relkind as u8 == pg_sys::RELKIND_VIEW && !(*relation).rd_rules.is_null();
+        let role = is_view.then(|| {
             visit(pg_sys::get_view_query(relation).cast(), (&raw mut reads).cast());
             let options = (*relation).rd_options.cast::<pg_sys::ViewOptions>().as_ref();
             let is_invokers = options.is_some_and(|options| options.security_invoker);

@@ -39,7 +39,8 @@ pub fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn say(level: PgLogLevel, code: PgSqlErrorCode, message: String, detail: &str, hint: &str) {
+/// A message of any level, with a detail and a hint (none if empty).
+pub fn say(level: PgLogLevel, code: PgSqlErrorCode, message: String, detail: &str, hint: &str) {
     let mut report = ErrorReport::new(code, message, "multimaster");
     if !detail.is_empty() {
         report = report.set_detail(detail);

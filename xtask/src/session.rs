@@ -255,6 +255,17 @@ impl Session {
         limited(self.limit, self.client.execute(sql, parameters))
     }
 
+    /// The same with one parameter of a domain over text, which the statement need not use.
+    ///
+    /// # Errors
+    /// The server's error.
+    pub fn execute_with_text(&self, sql: &str, domain: u32, text: &str) -> Result<(), SqlError> {
+        use tokio_postgres::types::{Kind, Type};
+        // The driver sends texts only for types that it knows by name.
+        let domain = Type::new("citext".into(), domain, Kind::Simple, String::new());
+        limited(self.limit, self.client.query_typed(sql, &[(&text, domain)])).map(drop)
+    }
+
     /// The same without parameters, with other statements between its Parse and its Execute.
     ///
     /// # Errors

@@ -81,6 +81,7 @@ pub(super) unsafe fn check_name(stmt: *const pg_sys::Node) {
             let stmt = &*stmt.cast::<pg_sys::TransactionStmt>();
             if stmt.kind == pg_sys::TransactionStmtKind::TRANS_STMT_PREPARE {
                 refuse_reserved(CStr::from_ptr(stmt.gid));
+                crate::transaction::prepare_name::note(CStr::from_ptr(stmt.gid));
             }
         }
     }

@@ -10,6 +10,7 @@ use super::commit_errors::{
 use super::commit_timeout;
 use super::group_commit;
 use crate::counters::{End, Phase};
+use crate::pg::encoding::warn_without_error;
 use crate::pg::shmem::{self, Backend, Follower, RefusalCopy};
 use crate::pg::{proc, wal, walwake, xact};
 use crate::transaction::prepared::Work;
@@ -587,17 +588,20 @@ fn look_for_peers(gid: Gid) {
             return;
         }
         if lost_peers(lost, &mut lost_since).is_some() {
-            pgrx::ereport!(
-                WARNING,
+            warn_without_error(
                 PgSqlErrorCode::ERRCODE_TRANSACTION_RESOLUTION_UNKNOWN,
-                format!("terminating connection: no connection to node {}", list(lost)),
-                format!("Transaction {gid} is committed here; not every node has confirmed it.")
+                &format!("terminating connection: no connection to node {}", list(lost)),
+                &format!("Transaction {gid} is committed here; not every node has confirmed it."),
             );
             return proc::withhold_answer();
         }
         if proc::interrupted() {
-            pgrx::warning!(
-                "canceling the wait for other nodes to commit; transaction {gid} is committed"
+            warn_without_error(
+                PgSqlErrorCode::ERRCODE_WARNING,
+                &format!(
+                    "canceling the wait for other nodes to commit; transaction {gid} is committed"
+                ),
+                "",
             );
             if proc::is_terminated() {
                 proc::withhold_answer();

@@ -160,7 +160,9 @@ pub fn end(first: Gid, name: &Name, decree: Decree) {
     WORK.set(Some((Work { operation, owner: String::new() }, name.to_string())));
     xact::commit();
     if let Some(gid) = DURABLE.get() {
-        user_two_phase::end_users(&first, decree);
+        // His right was checked. A role that he had for the statement alone has ended with its commit.
+        let server = pgrx::pg_sys::BOOTSTRAP_SUPERUSERID.into();
+        prepared::as_role(server, || user_two_phase::end_users(&first, decree));
         done(gid);
         WORK.take();
         return xact::begin();

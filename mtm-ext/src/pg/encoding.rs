@@ -92,3 +92,16 @@ unsafe impl BoxRet for SqlText {
 }
 
 pgrx::impl_sql_translatable!(SqlText, "text");
+
+/// A WARNING where an ERROR would restart the server, as when commit is decided. A character that the client's encoding
+/// lacks would be one, also in the context. `detail` is ASCII.
+pub fn warn_without_error(code: pgrx::PgSqlErrorCode, message: &str, detail: &str) {
+    // SAFETY: variables of this process; the context is put back.
+    unsafe {
+        let converts = pg_sys::pg_get_client_encoding() != pg_sys::GetDatabaseEncoding();
+        let message = message.replace(|one: char| converts && !one.is_ascii(), "?");
+        let context = (&raw mut pg_sys::error_context_stack).replace(core::ptr::null_mut());
+        crate::report::say(pgrx::PgLogLevel::WARNING, code, message, detail, "");
+        pg_sys::error_context_stack = context;
+    }
+}

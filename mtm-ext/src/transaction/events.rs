@@ -54,6 +54,7 @@ extern "C-unwind" fn is_refused(xid: u64) -> bool {
 extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
     match event {
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => {
+            super::prepare_name::lock();
             (callbacks().pre_prepare)();
             prepare_reservation::before_prepare();
         }
@@ -69,6 +70,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
         }
         pg_sys::XactEvent::XACT_EVENT_PREPARE => {
             prepare_reservation::after_prepare();
+            super::prepare_name::unlock();
             unmark_commit_record();
             (callbacks().prepared)();
             statement_retry::ended(false);
@@ -79,6 +81,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
         }
         pg_sys::XactEvent::XACT_EVENT_ABORT => {
             prepare_reservation::after_prepare();
+            super::prepare_name::unlock();
             unmark_commit_record();
             (callbacks().ended)();
             unmark_replicable();

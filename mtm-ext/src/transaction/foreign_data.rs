@@ -294,11 +294,10 @@ pub fn commit_decided(gid: Gid) {
     shield.lower();
     failures.dedup();
     if !failures.is_empty() {
-        pgrx::ereport!(
-            WARNING,
+        crate::pg::encoding::warn_without_error(
             pgrx::PgSqlErrorCode::ERRCODE_FDW_ERROR,
-            format!("could not commit on a foreign server: {}", failures.join("; ")),
-            format!("Transaction {gid} is committed here and on all other nodes.")
+            &format!("could not commit on a foreign server: {}", failures.join("; ")),
+            &format!("Transaction {gid} is committed here and on all other nodes."),
         );
     }
 }
@@ -341,6 +340,7 @@ struct Shield {
     output: pg_sys::CommandDest::Type,
     /// The client had gone before.
     lost: bool,
+    exit_on_error: bool,
 }
 
 static TERMINATED: AtomicBool = AtomicBool::new(false);
@@ -353,6 +353,7 @@ unsafe extern "C-unwind" fn cancel_only(signal: c_int) {
 
 impl Shield {
     fn raise() -> Self {
+        compat::stop_transaction_timeout();
         // SAFETY: a handler that does what handlers may do; flags of this process. A request from
         // before the decision came too late for this transaction.
         unsafe {
@@ -368,6 +369,7 @@ impl Shield {
                 interval: (&raw mut pg_sys::client_connection_check_interval).replace(0),
                 output: (&raw mut pg_sys::whereToSendOutput).replace(pg_sys::CommandDest::DestNone),
                 lost: (&raw mut pg_sys::ClientConnectionLost).replace(0) != 0,
+                exit_on_error: (&raw mut pg_sys::ExitOnAnyError).replace(false),
             }
         }
     }
@@ -380,6 +382,7 @@ impl Shield {
             (&raw mut pg_sys::QueryCancelPending).write_volatile(0);
             pg_sys::client_connection_check_interval = self.interval;
             pg_sys::whereToSendOutput = self.output;
+            pg_sys::ExitOnAnyError = self.exit_on_error;
             // The look at the client is what begins the time until the next one.
             (&raw mut pg_sys::CheckClientConnectionPending).write_volatile(1);
             (&raw mut pg_sys::ClientConnectionLost).write_volatile(self.lost.into());

@@ -11,6 +11,7 @@ pub mod log_messages;
 pub mod notify;
 pub mod other_databases;
 pub mod peer_sessions;
+pub mod prepare_name;
 pub mod prepare_reservation;
 pub mod prepared;
 pub mod prepared_by_crash;

@@ -133,7 +133,7 @@ pub(super) fn give_back() {
 /// The server is about to prepare this process' transaction.
 pub(super) fn before_prepare() {
     if !KEEPS.get() {
-        super::prepared::take_place(&format!("mtm-place-{}", proc::my_pid()));
+        super::prepared::take_place(&format!("{}place-{}", mtm_core::Gid::PREFIX, proc::my_pid()));
     }
     shmem::header().promised_places.fetch_add(1, Ordering::AcqRel);
     PROMISED.set(true);

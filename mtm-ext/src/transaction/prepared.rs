@@ -71,13 +71,18 @@ fn without_flush(commit: impl FnOnce()) {
 /// process' own.
 pub fn prepare_for(gid: &[u8], owner: Option<pg_sys::Oid>) {
     let Some(owner) = owner else { return prepare(gid) };
+    as_role(owner, || prepare(gid));
+}
+
+/// Runs `work`, which may begin and end transactions, as this role.
+pub fn as_role(role: pg_sys::Oid, work: impl FnOnce()) {
     let (mut user, mut context) = (pg_sys::InvalidOid, 0);
     // SAFETY: variables of this process; after an ERROR the abort sets them back.
     unsafe {
         pg_sys::GetUserIdAndSecContext(&raw mut user, &raw mut context);
-        pg_sys::SetUserIdAndSecContext(owner, context);
+        pg_sys::SetUserIdAndSecContext(role, context);
     }
-    prepare(gid);
+    work();
     // SAFETY: as above.
     unsafe { pg_sys::SetUserIdAndSecContext(user, context) }
 }

@@ -4,11 +4,11 @@
 use super::arena::Arena;
 use super::checks;
 use crate::cluster::Kind;
-use crate::host::client;
+use crate::host::{client, major};
 use crate::server::DATABASE;
 use crate::session::Session;
 use crate::wait::until;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -21,6 +21,9 @@ checks!("last_moment":
     a_foreign_server_that_fails_is_named,
     a_foreign_server_is_alone_in_the_transaction,
     a_client_that_goes_while_a_foreign_server_commits,
+    no_setting_ends_what_is_decided,
+    a_role_that_ends_with_the_statement,
+    a_name_that_others_want,
 );
 
 /// One session goes on, the row is nowhere, and the server has not restarted.
@@ -202,4 +205,69 @@ fn a_client_that_goes_while_a_foreign_server_commits(a: &Arena) -> Result<()> {
     // This session would have ended with the server.
     ensure!(far.one("SELECT count(*) FROM l_slow")? == "1", "not committed there");
     a.expect("SELECT i FROM l_left", "1")
+}
+
+/// A foreign server is slow, and then fails with words that not every client can be sent.
+fn no_setting_ends_what_is_decided(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    far_table(a, "l_euro", "t text")?.run(
+        "CREATE FUNCTION l_euro() RETURNS trigger LANGUAGE plpgsql AS
+             $$ BEGIN PERFORM pg_sleep(new.t::int); RAISE '%', chr(8364); END $$;
+         CREATE CONSTRAINT TRIGGER l_euro AFTER INSERT ON l_euro DEFERRABLE INITIALLY DEFERRED
+             FOR EACH ROW EXECUTE FUNCTION l_euro()",
+    )?;
+    a.run(1, "CREATE TABLE l_set(i serial PRIMARY KEY)")?;
+    let mut settings = vec![("client_encoding = LATIN1", 0), ("exit_on_error = on", 0)];
+    settings.extend((major() >= 17).then_some(("transaction_timeout = '5s'", 6)));
+    for (setting, seconds) in &settings {
+        let session = a.on(2)?;
+        session.run(&format!("SET {setting}"))?;
+        let sql = format!(
+            "BEGIN; NOTIFY l_set; INSERT INTO l_set DEFAULT VALUES; INSERT INTO l_euro VALUES ({seconds}); COMMIT"
+        );
+        session.run(&sql).context(*setting)?;
+    }
+    a.expect("SELECT count(*) FROM l_set", &settings.len().to_string())
+}
+
+/// The check of a parameter sets it, so he has the right to COMMIT PREPARED when he says so, and no longer.
+fn a_role_that_ends_with_the_statement(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE ROLE l_group; CREATE ROLE l_member IN ROLE l_group;
+         CREATE DOMAIN l_role AS text CHECK (set_config('role', VALUE, true) IS NOT NULL)",
+    )?;
+    let session = a.on(1)?;
+    session.run("SET SESSION AUTHORIZATION l_member; SET ROLE l_group")?;
+    session.run("BEGIN; PREPARE TRANSACTION 'l_role'")?;
+    session.run("RESET ROLE")?;
+    let domain = session.one("SELECT 'l_role'::regtype::oid")?.parse()?;
+    session.execute_with_text("COMMIT PREPARED 'l_role'", domain, "l_group")?;
+    a.expect("SELECT count(*) FROM pg_prepared_xacts WHERE gid = 'l_role'", "0")
+}
+
+/// Names are the whole server's. Nobody gets one between the members' decision and the server's PREPARE.
+fn a_name_that_others_want(a: &Arena) -> Result<()> {
+    let prepares = |session: &Session| -> Result<bool> {
+        match session.run("BEGIN; PREPARE TRANSACTION 'l_name'") {
+            Ok(_) => Ok(session.run("ROLLBACK PREPARED 'l_name'").map(|_| true)?),
+            Err(error) if error.state == "42710" => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    };
+    let (ours, other) = (a.on(1)?, a.cluster.node(1)?.connect_as("postgres", "xtask")?);
+    std::thread::scope(|scope| {
+        let rounds = scope.spawn(|| {
+            for _ in 0..600 {
+                while !prepares(&ours)? {}
+            }
+            Ok(())
+        });
+        while !rounds.is_finished() {
+            prepares(&other)?;
+        }
+        rounds.join().expect("no panic in a client")
+    })
 }

@@ -52,7 +52,9 @@ mod constraint {
 /// # Safety
 /// Inside a transaction.
 pub unsafe fn foreign_key(constraint: pg_sys::Oid) -> Option<ForeignKeyRow> {
-    use super::server::{CONFRELID, CONINDID, CONNAME, CONPARENTID, CONPERIOD, CONRELID};
+    use super::server::{
+        CONFRELID, CONINDID, CONNAME, CONPARENTID, CONPERIOD, CONRELID, CONVALIDATED,
+    };
     const MAX: usize = pg_sys::INDEX_MAX_KEYS as usize;
     // SAFETY: a catalog row, held until it is released; its columns have these numbers.
     unsafe {
@@ -85,7 +87,6 @@ pub unsafe fn foreign_key(constraint: pg_sys::Oid) -> Option<ForeignKeyRow> {
             set.as_mut_ptr(),
         );
         let count = count as usize;
-        let validated = pg_sys::get_attnum((*tuple).t_tableOid, c"convalidated".as_ptr());
         let row = ForeignKeyRow {
             name: name.to_string_lossy().into_owned(),
             child: oid(CONRELID),
@@ -94,7 +95,7 @@ pub unsafe fn foreign_key(constraint: pg_sys::Oid) -> Option<ForeignKeyRow> {
             of: oid(CONPARENTID),
             // There are none before version 18.
             period: CONPERIOD != 0 && attribute(CONPERIOD).value() != 0,
-            is_validated: attribute(validated).value() != 0,
+            is_validated: attribute(CONVALIDATED).value() != 0,
             child_columns: conkey[..count].to_vec(),
             parent_columns: confkey[..count].to_vec(),
             parent_child: pf[..count].to_vec(),

@@ -162,6 +162,15 @@ pub fn is_transaction_timed_out() -> bool {
     unsafe { (&raw const pg_sys::TransactionTimeoutPending).read_volatile() != 0 }
 }
 
+/// It does not count for this transaction any more, as from the server's own commit on.
+pub fn stop_transaction_timeout() {
+    // SAFETY: a timer of this process, and the flag that it sets.
+    unsafe {
+        crate::pg::sys::disable_timeout(super::server::TRANSACTION_TIMEOUT, false);
+        (&raw mut pg_sys::TransactionTimeoutPending).write_volatile(0);
+    }
+}
+
 /// `transaction_timeout` is 0, whatever the configuration says.
 pub fn unlimited_transactions() {
     crate::pg::bgworker::set_config(c"transaction_timeout", c"0");

@@ -89,6 +89,7 @@ main(void)
 	SHOW("CONINDID", "i16", Anum_pg_constraint_conindid);
 	SHOW("CONPARENTID", "i16", Anum_pg_constraint_conparentid);
 	SHOW("CONFRELID", "i16", Anum_pg_constraint_confrelid);
+	SHOW("CONVALIDATED", "i16", Anum_pg_constraint_convalidated);
 #ifdef Anum_pg_constraint_conperiod
 	SHOW("CONPERIOD", "i16", Anum_pg_constraint_conperiod);
 #else
@@ -121,6 +122,9 @@ main(void)
 	SHOW("TWO_PHASE_MULTIXACT", "u8", TWOPHASE_RM_MULTIXACT_ID);
 	SHOW("TWO_PHASE_END", "u8", TWOPHASE_RM_END_ID);
 	SHOW("STATEMENT_TIMEOUT", "u32", STATEMENT_TIMEOUT);
+#if PG_VERSION_NUM >= 170000
+	SHOW("TRANSACTION_TIMEOUT", "u32", TRANSACTION_TIMEOUT);
+#endif
 	SHOW("SYNC_STANDBY_DEFINED", "u8", SYNC_STANDBY_DEFINED);
 	SHOW("HEAP_OPERATION", "u8", XLOG_HEAP_OPMASK);
 	SHOW("HEAP_DELETE", "u8", XLOG_HEAP_DELETE);

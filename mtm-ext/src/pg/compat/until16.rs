@@ -153,6 +153,9 @@ pub const fn is_transaction_timed_out() -> bool {
 /// There is no such limit yet.
 pub const fn unlimited_transactions() {}
 
+/// There is no such limit yet.
+pub const fn stop_transaction_timeout() {}
+
 /// No event is a login yet.
 pub const fn fire_event_triggers(fire: bool) -> bool {
     fire

@@ -112,11 +112,15 @@ const QUEUE_PAGES: f64 = 1_048_576.0;
 fn has_notifications() -> bool {
     // SAFETY: it only looks, and says what it has found by an ERROR.
     let check = || unsafe { sys::AtPrepare_Notify() };
+    // SAFETY: a variable of this process. That ERROR is not the user's, and must not end his session.
+    let exit_on_error = |exits| unsafe { (&raw mut pg_sys::ExitOnAnyError).replace(exits) };
+    let before = exit_on_error(false);
     pgrx::PgTryBuilder::new(|| {
         check();
         false
     })
     .catch_when(pgrx::PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED, |_| true)
+    .finally(|| _ = exit_on_error(before))
     .execute()
 }
 

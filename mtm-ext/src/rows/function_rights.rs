@@ -381,7 +381,10 @@ impl Path {
             };
             // SAFETY: a catalog look-up.
             let schema = unsafe { pg_sys::get_namespace_oid(c_text(&name).as_ptr(), true) };
-            if schema == pg_sys::InvalidOid {
+            // Its session creates in a temporary one without any right to it.
+            // SAFETY: likewise.
+            let is_temporary = || unsafe { pg_sys::isAnyTempNamespace(schema) };
+            if schema == pg_sys::InvalidOid || is_temporary() || whole.contains(&quoted(&name)) {
                 continue;
             }
             whole.push(quoted(&name));

@@ -24,6 +24,7 @@ checks!("applied_as":
     settings_where_unlogged_rows_are_read,
     cursors_where_unlogged_rows_are_read,
     constants_when_a_node_leaves,
+    temporary_schemas_on_the_path,
 );
 
 /// Two roles who may create what they like, and functions that say in the server's log who calls them.
@@ -492,4 +493,31 @@ fn namesakes_come_and_go(a: &Arena) -> Result<()> {
     a.run(1, "DROP TEXT SEARCH CONFIGURATION ap_words")?;
     a.run(2, insert)?;
     a.run(1, GONE).map(drop)
+}
+
+/// No role has a right to create in one, and yet its session can at any time. The database's owner chooses the path.
+fn temporary_schemas_on_the_path(a: &Arena) -> Result<()> {
+    let own = Arena::new(a.cluster.another("ap-temporary", &[])?);
+    let session = own.on(2)?;
+    session.run("CREATE TEMP TABLE gone(); DROP TABLE gone")?;
+    let his = session.one("SELECT pg_my_temp_schema()::regnamespace")?;
+    own.run(1, &format!("ALTER DATABASE mtm SET search_path = {his}, pg_catalog, pg_catalog"))?;
+    // A worker ends after it has called a function for a statement. The next one has the new path.
+    own.run(
+        1,
+        "CREATE FUNCTION public.path(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN RAISE LOG 'ap: %', current_setting('search_path'); RETURN 1; END $$;
+         CREATE TABLE public.t(id int PRIMARY KEY); INSERT INTO public.t VALUES (1); CREATE INDEX ON public.t(public.path(id))",
+    )?;
+    let said = Said::now(&own);
+    own.run(1, "INSERT INTO public.t VALUES (2)")?;
+    let paths: Vec<_> = said.since(&own)?.into_iter().filter(|(node, _)| *node == 2).collect();
+    ensure!(!paths.is_empty(), "it was not called");
+    ensure!(
+        paths
+            .iter()
+            .all(|(_, path)| !path.contains(&his) && path.matches("pg_catalog").count() <= 1),
+        "{paths:?}"
+    );
+    own.cluster.destroy()
 }

@@ -90,7 +90,7 @@ pub(super) const PATH_OF_VIEW: &str = r#"SELECT set_config('search_path',
      FROM pg_settings AS s, pg_class AS c, pg_namespace AS n,
        regexp_matches(s.reset_val, '"((?:[^"]|"")*)"|([^,\s]+)', 'g') WITH ORDINALITY AS m(found, place),
        coalesce(replace(found[1], '""', '"'), lower(found[2])) AS named
-     WHERE s.name = 'search_path' AND c.oid = :'view'::regclass
+     WHERE s.name = 'search_path' AND c.oid = :'view'::regclass AND NOT pg_is_other_temp_schema(n.oid)
        AND n.nspname = CASE named WHEN '$user' THEN pg_get_userbyid(c.relowner)::text ELSE named END
        AND NOT EXISTS (SELECT FROM (SELECT proowner, pronamespace FROM pg_proc
            UNION SELECT oprowner, oprnamespace FROM pg_operator

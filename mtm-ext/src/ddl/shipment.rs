@@ -96,6 +96,7 @@ pub(super) unsafe fn shipment(
                 refuse_update()
             }
             NodeTag::T_CreateExtensionStmt | NodeTag::T_AlterExtensionStmt => {
+                unlogged::note_reshaping();
                 (Rows::None, Flags::FIRE_TRIGGERS)
             }
             NodeTag::T_DropStmt => {
@@ -169,7 +170,9 @@ unsafe fn alter_table(stmt: *mut pg_sys::AlterTableStmt) -> (Rows, Flags) {
         // SAFETY: as above.
         let kind = unsafe { (*command).subtype };
         // SAFETY: as above.
-        unsafe { unlogged::note(command) };
+        if unsafe { unlogged::reshapes(look_up((*stmt).relation), &*command) } {
+            unlogged::note_reshaping();
+        }
         // If no rewrite follows, asking for its rows costs nothing.
         let unpredictable = match kind {
             // A default, an identity, a serial or the default of a domain.

@@ -63,20 +63,27 @@ thread_local! {
     static RESHAPED: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-/// Before a command of ALTER TABLE.
+/// A statement may make this transaction such a one.
+pub(super) fn note_reshaping() {
+    RESHAPED.set(Some(statement_hooks::transaction()));
+}
+
+/// Whether a command of ALTER TABLE does.
 ///
 /// # Safety
 /// It is live.
-pub(super) unsafe fn note(command: *const pg_sys::AlterTableCmd) {
+pub(super) unsafe fn reshapes(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) -> bool {
     use pg_sys::AlterTableType::{AT_AddColumn, AT_AlterColumnType, AT_DropColumn};
+    use pg_sys::{INT2OID, INT4OID, INT8OID, NUMERICOID, TEXTOID, VARCHAROID};
+    /// A cast makes of these what the new type makes of their text. Not so of a time with a zone, for one.
+    const PLAIN: [pg_sys::Oid; 6] = [INT2OID, INT4OID, INT8OID, NUMERICOID, TEXTOID, VARCHAROID];
+    if command.subtype != AT_AlterColumnType {
+        return [AT_AddColumn, AT_DropColumn].contains(&command.subtype);
+    }
     // SAFETY: the caller's promise; a new type comes as a column, whose default is the expression of USING.
-    let reshapes = unsafe {
-        let (kind, column) = ((*command).subtype, (*command).def.cast::<pg_sys::ColumnDef>());
-        [AT_AddColumn, AT_DropColumn].contains(&kind)
-            || kind == AT_AlterColumnType && !(*column).raw_default.is_null()
-    };
-    if reshapes {
-        RESHAPED.set(Some(statement_hooks::transaction()));
+    unsafe {
+        let old = pg_sys::get_atttype(table, pg_sys::get_attnum(table, command.name));
+        !(PLAIN.contains(&old) && (*command.def.cast::<pg_sys::ColumnDef>()).raw_default.is_null())
     }
 }
 

@@ -87,6 +87,10 @@ fn columns_changed_just_before(a: &Arena) -> Result<()> {
         };
         ensure!(error.state == "0A000", "{error}");
     }
+    a.run(1, "CREATE UNLOGGED TABLE u_times(t timestamptz); INSERT INTO u_times VALUES (now())")?;
+    let error = a.on(2)?.refused(&both("ALTER t TYPE timestamp").replace("u_cents", "u_times"))?;
+    ensure!(error.state == "0A000", "{error}");
+    a.run(1, "DROP TABLE u_times")?;
     a.run(1, &both(convert))?;
     a.expect("TABLE u_cents", "1,100")?;
     // As the hint has it.

@@ -37,6 +37,8 @@ const SETTINGS: [(&CStr, &CStr); 10] = [
     (c"lc_monetary", c"C"),
     (c"xmloption", c"content"),
 ];
+/// So many of them say what the words of a function mean.
+const OF_NAMES: usize = 2;
 
 static mut PREVIOUS: pg_sys::get_relation_info_hook_type = None;
 
@@ -176,7 +178,12 @@ pub fn rows(question: Question<'_>) -> Vec<u8> {
 /// They may change the rows of `table`, and of no other.
 pub fn repair(owner: User, table: Option<Oid>, statements: &[u8]) {
     let text = parse::c_text(statements);
-    with_settings(|| {
+    // SAFETY: a cache look-up.
+    let is_view =
+        |table| unsafe { pg_sys::get_rel_relkind(table) } as u8 == pg_sys::RELKIND_MATVIEW;
+    // REFRESH reads no value of ours, and its query may write times and money as sessions do.
+    let settings = if table.is_some_and(is_view) { &SETTINGS[..OF_NAMES] } else { &SETTINGS };
+    with(settings, || {
         // Foreign keys and triggers have done their work on the other nodes.
         set(c"session_replication_role", c"replica", pg_sys::GucContext::PGC_SUSET);
         // SAFETY: inside a transaction, whose abort disconnects after an error. The server executes the text in place.
@@ -225,9 +232,13 @@ pub(super) fn as_owner<R>(table: Oid, work: impl FnOnce(User) -> R) -> R {
 
 /// Runs `work` under the settings of all questions. What it changes of any setting is taken back.
 pub(super) fn with_settings<R>(work: impl FnOnce() -> R) -> R {
+    with(&SETTINGS, work)
+}
+
+fn with<R>(settings: &[(&CStr, &CStr)], work: impl FnOnce() -> R) -> R {
     // SAFETY: the level is ended below, or by the abort of the transaction.
     let level = unsafe { pg_sys::NewGUCNestLevel() };
-    for (name, value) in SETTINGS {
+    for (name, value) in settings {
         set(name, value, pg_sys::GucContext::PGC_USERSET);
     }
     let result = work();

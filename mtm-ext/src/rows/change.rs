@@ -207,7 +207,7 @@ unsafe fn update_mode(open: &Open) -> pg_sys::LockTupleMode::Type {
     unsafe {
         let mut mode = LockTupleNoKeyExclusive;
         let keys = pg_sys::RelationGetIndexAttrBitmap(open.rel, KEY);
-        let attributes = super::types::attributes((*open.rel).rd_att);
+        let attributes = super::types::attributes((*open.local).tts_tupleDescriptor);
         for (at, att) in attributes.iter().enumerate() {
             let member = i32::from(att.attnum) - pg_sys::FirstLowInvalidHeapAttributeNumber;
             if !pg_sys::bms_is_member(member, keys) {

@@ -6,7 +6,7 @@
 //! replicated database's. So its transaction is announced, decided, marked and recovered as any
 //! other, by the same process and in one piece.
 
-use crate::pg::{session, shmem, sys, xact};
+use crate::pg::{session, shmem, xact};
 use core::cell::Cell;
 use core::sync::atomic::Ordering;
 use pgrx::{PgSqlErrorCode, pg_sys};
@@ -60,14 +60,7 @@ pub fn prepare() {
     if !is_elsewhere() {
         return;
     }
-    // SAFETY: only looks, and raises an error.
-    let notifies = pgrx::PgTryBuilder::new(|| unsafe {
-        sys::AtPrepare_Notify();
-        false
-    })
-    .catch_others(|_| true)
-    .execute();
-    if notifies {
+    if xact::has_notifications() {
         refuse("executed LISTEN, UNLISTEN, or NOTIFY");
     }
     if xact::rewrites_catalogs() {

@@ -183,7 +183,7 @@ impl Change {
                     (old, new) => old.is_none() && new.is_none(),
                 }
             };
-            let keeps = compat::attributes((*relation).rd_att).iter().all(stays);
+            let keeps = compat::attributes((*self.old).tts_tupleDescriptor).iter().all(stays);
             pg_sys::bms_free(keys);
             keeps
         }

@@ -109,7 +109,7 @@ const QUEUE_TAKES: f64 = 0.95;
 const QUEUE_PAGES: f64 = 1_048_576.0;
 
 /// Whether the transaction has executed LISTEN, UNLISTEN or NOTIFY.
-fn has_notifications() -> bool {
+pub fn has_notifications() -> bool {
     // SAFETY: it only looks, and says what it has found by an ERROR.
     let check = || unsafe { sys::AtPrepare_Notify() };
     // SAFETY: a variable of this process. That ERROR is not the user's, and must not end his session.

@@ -8,7 +8,8 @@ mod process;
 pub use catalogs::free_catalogs;
 pub use checks::{
     check_left_behind, check_notifications, check_preparable, check_queue, check_serializable,
-    do_what_can_fail, drop_notifications_if_full, fire_deferred, lock_queue, queue_takes,
+    do_what_can_fail, drop_notifications_if_full, fire_deferred, has_notifications, lock_queue,
+    queue_takes,
 };
 pub use locks::{
     exclusively_locked_relations, has_row_lock, holds_advisory_locks, lock_rows_again,

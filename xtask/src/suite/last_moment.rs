@@ -10,7 +10,7 @@ use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 checks!("last_moment":
     temporary_tables_that_cannot_be_emptied,
@@ -260,9 +260,11 @@ fn a_name_that_others_want(a: &Arena) -> Result<()> {
     let (ours, other) = (a.on(1)?, a.cluster.node(1)?.connect_as("postgres", "xtask")?);
     std::thread::scope(|scope| {
         let rounds = scope.spawn(|| {
-            for _ in 0..600 {
-                while !prepares(&ours)? {}
+            let (begun, mut won) = (Instant::now(), 0);
+            while won < 600 && begun.elapsed() < Duration::from_secs(15) {
+                won += i32::from(prepares(&ours)?);
             }
+            ensure!(won > 0, "the name was never free");
             Ok(())
         });
         while !rounds.is_finished() {

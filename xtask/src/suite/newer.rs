@@ -421,5 +421,8 @@ fn identities_of_half_detached_partitions(a: &Arena) -> Result<()> {
     reader.run("ROLLBACK")?;
     let error = reader.refused("ALTER TABLE n_half_1 ALTER id SET INCREMENT BY 2")?;
     ensure!(error.state == "55000", "{error}");
-    a.run(1, "DROP TABLE n_half_1, n_half").map(drop)
+    // Only this node has begun to detach it.
+    a.ids().into_iter().try_for_each(|id| {
+        Ok(super::failing::admin(a, id)?.run("DROP TABLE n_half_1, n_half").map(drop)?)
+    })
 }

@@ -25,7 +25,7 @@ use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
 
 /// Names are the server's own, and values are written and read in the same way on all nodes.
-const SETTINGS: [(&CStr, &CStr); 10] = [
+const SETTINGS: [(&CStr, &CStr); 11] = [
     (c"search_path", c"pg_catalog, pg_temp"),
     (c"standard_conforming_strings", c"on"),
     (c"DateStyle", c"ISO, YMD"),
@@ -36,6 +36,8 @@ const SETTINGS: [(&CStr, &CStr); 10] = [
     (c"array_nulls", c"on"),
     (c"lc_monetary", c"C"),
     (c"xmloption", c"content"),
+    // The planner would call functions of checks, and of other owners' partition keys.
+    (c"constraint_exclusion", c"off"),
 ];
 /// So many of them say what the words of a function mean.
 const OF_NAMES: usize = 2;

@@ -5,6 +5,7 @@ use super::checks;
 use crate::cluster::Kind;
 use crate::server::DATABASE;
 use crate::session::Session;
+use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,6 +21,8 @@ checks!("repairs":
     rows_are_found_without_his_casts,
     rows_are_mended_past_no_policy_of_others,
     rows_are_mended_whatever_the_session_has_set,
+    the_surplus_one_of_equal_intervals_goes,
+    what_is_committed_meanwhile_stays,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -297,4 +300,38 @@ fn rows_are_mended_whatever_the_session_has_set(a: &Arena) -> Result<()> {
         "DELETE FROM rep_a.t; SET array_nulls = off; SET xmloption = document",
         "rep_a.t",
     )
+}
+
+fn the_surplus_one_of_equal_intervals_goes(a: &Arena) -> Result<()> {
+    mends_rows(
+        a,
+        "CREATE TABLE rep_a.t AS SELECT interval '1 day' AS v",
+        "INSERT INTO rep_a.t VALUES ('24 hours'), (NULL)",
+        "rep_a.t",
+    )
+}
+
+/// A client changes the row after it was compared.
+fn what_is_committed_meanwhile_stays(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE TABLE mended_late(id int PRIMARY KEY, v int); INSERT INTO mended_late VALUES (1, 1)")?;
+    let admin = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?.patience(PATIENCE);
+    admin.run("UPDATE mended_late SET v = 2")?;
+    let client = a.on(2)?;
+    client.run("BEGIN; UPDATE mended_late SET v = 3")?;
+    let waits =
+        format!("SELECT {} = ANY (pg_blocking_pids({}))", client.backend()?, admin.backend()?);
+    let (repaired, committed) = Arena::both(
+        || admin.run("SELECT mtm.repair_rows('mended_late')"),
+        || -> Result<()> {
+            until("the repair waits", PATIENCE, || Ok((a.ask(2, &waits)? == "t").then_some(())))?;
+            Ok(client.run("COMMIT").map(drop)?)
+        },
+    );
+    let same = a.expect("SELECT v FROM mended_late", "3");
+    a.run(1, "DROP TABLE mended_late")?;
+    repaired?;
+    committed.and(same)
 }

@@ -77,6 +77,7 @@ fn repair_rows(relation: Option<pg_sys::Oid>) -> i64 {
     let me = sessions.0[own].node;
     let mut repairs = Vec::new();
     for (at, table) in tables.iter_mut().enumerate() {
+        table.pins_versions = true;
         let found = compare_table(&mut sessions, own, table).into_iter();
         repairs
             .extend(found.filter(|one| one.node == me).filter_map(|one| Some((at, one.repair?))));

@@ -100,9 +100,14 @@ impl Row<'_> {
             let delete = format!("DELETE FROM ONLY {table} WHERE {name}");
             return Ok((self.surplus(on), Some(delete)));
         }
-        if self.rows[on].is_none() {
-            return Ok((format!("missing on node {node}"), self.insert()?));
-        }
+        let name = match &self.rows[on] {
+            None => return Ok((format!("missing on node {node}"), self.insert()?)),
+            // As text: a scan by the place may not look again when it has waited for a newer version.
+            Some(row) if self.table.pins_versions => {
+                format!("{name} AND ctid::text = {}", literal(&row.ctid))
+            }
+            Some(_) => name.to_owned(),
+        };
         let digests = self.table.columns.iter().map(Column::digest).collect::<Vec<_>>().join(", ");
         let (right, wrong) = (self.ask(self.right, &digests)?, self.ask(on, &digests)?);
         let columns = self.table.columns.iter().zip(right.iter().zip(&wrong));

@@ -41,6 +41,8 @@ pub struct Table {
     pub columns: Vec<Column>,
     /// The condition for rows `r` that are compared.
     pub which: String,
+    /// Whether repairs change only the version of a row that was compared: a client's newer one is right.
+    pub pins_versions: bool,
 }
 
 /// `text` as the server writes a literal.
@@ -78,7 +80,15 @@ pub fn list(own: &mut Session, relation: Option<Oid>) -> Result<Vec<Table>, Fail
         let oid = oid.parse().unwrap_or(0);
         if !crate::ddl::is_local(Oid::from(oid)) {
             let (name, is_view, which) = (name.clone(), is_view == "t", ALL.to_owned());
-            tables.push(Table { name, oid, rows: 0, is_view, columns: Vec::new(), which });
+            tables.push(Table {
+                name,
+                oid,
+                rows: 0,
+                is_view,
+                columns: Vec::new(),
+                which,
+                pins_versions: false,
+            });
         }
     }
     if let (Some(oid), true) = (relation, tables.is_empty()) {
@@ -249,8 +259,7 @@ impl Table {
     pub fn same_rows(&self) -> String {
         let (typed, others): (Vec<&Column>, Vec<&Column>) =
             self.columns.iter().partition(|c| c.is_typed());
-        let mut all: Vec<String> =
-            typed.into_iter().map(|c| c.formatted(" IS NOT DISTINCT FROM ")).collect();
+        let mut all: Vec<String> = typed.into_iter().map(Column::same_value).collect();
         if !others.is_empty() {
             let names = |of: &str| {
                 others.iter().map(|c| format!("{of}{}", c.name)).collect::<Vec<_>>().join(", ")
@@ -319,6 +328,17 @@ impl Column {
     /// The column's name, what is given, and the literal of its value in `r`, as an expression.
     pub fn formatted(&self, is: &str) -> String {
         format!("format({}, {})", literal(&self.equals(is)), self.given())
+    }
+
+    /// The condition for its value in `r`, as an expression.
+    fn same_value(&self) -> String {
+        if self.base.trim_end_matches("[]") != "interval" {
+            return self.formatted(" IS NOT DISTINCT FROM ");
+        }
+        // A day is equal to 24 hours, but not the same.
+        let name = self.name.replace('%', "%%");
+        let form = format!("ROW({name})::text = ROW(%L::{})::text", self.base);
+        format!("format({}, {})", literal(&form), self.value())
     }
 
     /// The literal of its value in `r`, as an expression.

@@ -213,11 +213,18 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
     let cases: String =
         taken.iter().map(|(node, state)| format!(" WHEN {node} THEN {}", quoted(state))).collect();
     let message = quoted(&format!("rows of unlogged table {name} have changed meanwhile"));
+    let refuse = format!(
+        "RAISE EXCEPTION USING ERRCODE = '40001', MESSAGE = {message}, HINT = 'Try again.';"
+    );
+    // The name may be a view's there, or become one with its schema's. That must not be read past forced policies.
     let body = format!(
         "BEGIN LOCK TABLE ONLY {name} IN ACCESS EXCLUSIVE MODE; \
+         PERFORM set_config(name, 'view, foreign-table', true) FROM pg_show_all_settings() \
+           WHERE name = 'restrict_nonsystem_relation_kind'; \
+         IF (SELECT relkind <> 'r' FROM pg_class WHERE oid = {}::regclass) THEN {refuse} END IF; \
          IF ({}) <> (SELECT CASE my_node_id{cases} END FROM mtm.status() WHERE status = 'online') \
-         THEN RAISE EXCEPTION USING ERRCODE = '40001', MESSAGE = {message}, HINT = 'Try again.'; \
-         END IF; END",
+         THEN {refuse} END IF; END",
+        quoted(name),
         state(name)
     );
     let (transaction_time, statement_time) = context::times();

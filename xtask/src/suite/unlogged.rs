@@ -19,6 +19,7 @@ checks!("unlogged":
     rewritten_just_before,
     columns_changed_just_before,
     whatever_the_session_has_set,
+    no_view_is_read_in_its_place,
     rows_are_taken_as_they_are,
 );
 
@@ -261,4 +262,16 @@ fn rows_are_taken_as_they_are(a: &Arena) -> Result<()> {
     a.run(1, "ALTER TABLE u_old SET LOGGED")?;
     a.expect("SELECT * FROM u_old", "1,{1},1")?;
     a.run(1, "DROP TABLE u_old; DROP DOMAIN u_number; DROP FUNCTION u_made").map(drop)
+}
+
+/// At COMMIT other nodes look whether their rows have changed, past forced policies. By then the name is a view's there.
+fn no_view_is_read_in_its_place(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SCHEMA u_a; CREATE SCHEMA u_b; CREATE SCHEMA u_c; CREATE UNLOGGED TABLE u_b.v(i int)")?;
+    let session = a.on(1)?;
+    session.run("BEGIN; SET LOCAL search_path = u_a, u_b; ALTER TABLE v SET SCHEMA u_c; ALTER TABLE u_c.v SET LOGGED")?;
+    a.run(1, "CREATE VIEW u_a.v AS SELECT ('read' || random())::int AS xmin, 0 AS ctid")?;
+    let error = session.refused("COMMIT")?;
+    a.run(1, "DROP SCHEMA u_a, u_b, u_c CASCADE")?;
+    ensure!(error.state == "40001", "{error}");
+    Ok(())
 }

@@ -199,7 +199,12 @@ pub fn duplicate(table: u32, detail: &str) -> Option<Suspicious> {
 /// it, what stands before the value, and whether it has expressions. An index on `(b)` is not the one on `(a)`
 /// whose value happens to say `(b)=(`: the first place counts. Not one that calls functions or operators of
 /// users, or has values of their types or names of objects, which could give another answer on each node: rows that are in its way there do not differ.
-const UNIQUE_KEY: &str = "SELECT i.indrelid::pg_catalog.regclass::text, k.value, k.columns, \
+///
+/// Another table may have the name by the time of the question. So expressions are computed only for the same owner, and
+/// none that selects a field: for a column of another type that would be the call of any function.
+const UNIQUE_KEY: &str = "SELECT i.indrelid::pg_catalog.regclass::text, \
+        pg_catalog.concat((SELECT pg_catalog.format('CURRENT_USER = %L AND ', pg_catalog.pg_get_userbyid(relowner)) \
+            FROM pg_catalog.pg_class WHERE oid = i.indrelid AND i.indexprs IS NOT NULL), k.value), k.columns, \
         i.indexprs IS NOT NULL \
     FROM pg_catalog.pg_index i CROSS JOIN LATERAL (\
         SELECT '(' || pg_catalog.string_agg(d.def, ', ' ORDER BY d.k) || ')=(' AS columns, \
@@ -210,6 +215,7 @@ const UNIQUE_KEY: &str = "SELECT i.indrelid::pg_catalog.regclass::text, k.value,
         FROM (SELECT k, pg_catalog.pg_get_indexdef(i.indexrelid, k, true) AS def \
             FROM pg_catalog.generate_series(1, i.indnkeyatts::int) k) d) k \
     WHERE i.indrelid = $1::text::pg_catalog.oid AND i.indisunique \
+        AND pg_catalog.concat(i.indexprs) !~ 'FIELDSELECT' \
         AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d \
             WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = i.indexrelid \
             AND d.refclassid IN ('pg_catalog.pg_proc'::pg_catalog.regclass, \

@@ -23,6 +23,7 @@ checks!("owners":
     values_in_errors,
     new_clusters,
     keys_without_an_operator_of_the_server,
+    only_replicated_tables_are_asked,
 );
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -358,4 +359,27 @@ fn keys_without_an_operator_of_the_server(a: &Arena) -> Result<()> {
     a.run(1, "DROP SCHEMA own_k CASCADE")?;
     repaired?;
     same
+}
+
+/// A node asks for a suspected row a second later, by its table's name. A view of that name would be read past forced
+/// policies, and rows of one node alone would make that one leave.
+fn only_replicated_tables_are_asked(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE SCHEMA own_q; SET search_path = own_q; CREATE TABLE common(id int PRIMARY KEY); CREATE VIEW shown AS SELECT 1;
+         CREATE UNLOGGED TABLE unlogged(id int); CREATE TABLE local(id int); SELECT mtm.make_table_local('own_q.local')",
+    )?;
+    let node = admin(a, 2)?;
+    let asks = |name: &str| {
+        let message = format!(r"\000r\000own_q.{name}\000SELECT count(*) FROM ONLY own_q.{name}");
+        node.run(&format!("SELECT mtm.open_query('{message}')")).err().map(|error| error.state)
+    };
+    let states =
+        ["common", "shown", "unlogged", "local"].map(|name| asks(name).unwrap_or_default());
+    a.run(1, "DROP SCHEMA own_q CASCADE")?;
+    ensure!(states == ["", "42P01", "42P01", "42P01"], "{states:?}");
+    Ok(())
 }

@@ -11,6 +11,7 @@ use crate::pg::shmem::health::Values;
 use crate::rows::query_as_owner::{self, Question};
 use crate::rows::query_as_user::{self, Query, cells};
 use mtm_core::{NodeId, NodeSet};
+use pgrx::{PgSqlErrorCode, pg_sys};
 use std::ffi::CStr;
 
 /// What a message for `mtm.open_query()` begins with. Those with users' queries begin with their version, which
@@ -66,6 +67,7 @@ pub fn run(message: &[u8]) -> Option<(Query, Vec<u8>)> {
     // Who asks for the lock looks for himself what has become of the table.
     if query.to_bytes() != LOCK_ONLY.as_bytes() {
         query_as_owner::require_same_name(table);
+        require_replicated(table);
     }
     let question = Question { table, query, values };
     let rows = match *answer {
@@ -77,6 +79,19 @@ pub fn run(message: &[u8]) -> Option<(Query, Vec<u8>)> {
         _ => return None,
     };
     Some((Query::Ours(table), rows))
+}
+
+/// An ERROR if something else has got the name of the table that is meant: a view, or rows of each node's own.
+fn require_replicated(table: pg_sys::Oid) {
+    if !crate::transaction::writes_past_cluster::has_replicated_rows(table) {
+        let code = PgSqlErrorCode::ERRCODE_UNDEFINED_TABLE;
+        crate::report::error(
+            code,
+            "the replicated table that had this name is gone",
+            "",
+            "Try again.",
+        );
+    }
 }
 
 impl Sessions {

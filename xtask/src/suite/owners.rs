@@ -329,6 +329,7 @@ fn new_clusters(a: &Arena) -> Result<()> {
     let trio = Trio::start(a, [&[], &[], &[]])?;
     for id in 1..=3 {
         let session = trio.on(id)?;
+        session.run("CREATE TABLE own_local(); SECURITY LABEL FOR multimaster ON TABLE own_local IS 'local'")?;
         session.run("CREATE ROLE own_alice; GRANT CREATE ON SCHEMA public TO own_alice")?;
         session.run(&format!(
             "SET application_name = own_alice; SET ROLE own_alice; {MADE}; {}",

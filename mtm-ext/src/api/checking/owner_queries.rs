@@ -8,6 +8,7 @@ use super::sessions::{Failure, Session, Sessions, ask_each};
 use super::tables::{Table, literal};
 use crate::pg::conn::{ConnError, Rows};
 use crate::pg::shmem::health::Values;
+use crate::pg::{session, xact};
 use crate::rows::query_as_owner::{self, Question};
 use crate::rows::query_as_user::{self, Query, cells};
 use mtm_core::{NodeId, NodeSet};
@@ -83,7 +84,8 @@ pub fn run(message: &[u8]) -> Option<(Query, Vec<u8>)> {
 
 /// An ERROR if something else has got the name of the table that is meant: a view, or rows of each node's own.
 fn require_replicated(table: pg_sys::Oid) {
-    if !crate::transaction::writes_past_cluster::has_replicated_rows(table) {
+    // Servers that are to become a cluster compare local tables, too.
+    if !xact::is_logged_table(table) || session::is_in_cluster() && crate::ddl::is_local(table) {
         let code = PgSqlErrorCode::ERRCODE_UNDEFINED_TABLE;
         crate::report::error(
             code,

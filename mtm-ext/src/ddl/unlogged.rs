@@ -216,13 +216,12 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
     let refuse = format!(
         "RAISE EXCEPTION USING ERRCODE = '40001', MESSAGE = {message}, HINT = 'Try again.';"
     );
-    // The name may be a view's there, or become one with its schema's. That must not be read past forced policies.
+    // The name may be a view's there, which must not be read past forced policies. It can still become one with its
+    // schema's: so all rows are read as a sample, which the server takes of no view.
     let body = format!(
         "BEGIN LOCK TABLE ONLY {name} IN ACCESS EXCLUSIVE MODE; \
-         PERFORM set_config(name, 'view, foreign-table', true) FROM pg_show_all_settings() \
-           WHERE name = 'restrict_nonsystem_relation_kind'; \
          IF (SELECT relkind <> 'r' FROM pg_class WHERE oid = {}::regclass) THEN {refuse} END IF; \
-         IF ({}) <> (SELECT CASE my_node_id{cases} END FROM mtm.status() WHERE status = 'online') \
+         IF ({} TABLESAMPLE system (100)) <> (SELECT CASE my_node_id{cases} END FROM mtm.status() WHERE status = 'online') \
          THEN {refuse} END IF; END",
         quoted(name),
         state(name)

@@ -193,10 +193,17 @@ fn refuse_apply(theirs: &Gid, worker: proc::ProcNo, winner: Option<Gid>) {
     });
 }
 
-/// The announced transaction of this process, if it has one.
+/// The announced transaction of this process, unless its commit is decided. Then it needs nobody's vote, and other nodes
+/// may build on it before the process has released its locks.
 fn announced(blocker: proc::ProcNo) -> Option<Gid> {
     let at = usize::try_from(blocker).ok()?;
-    shmem::node(|state| state.backends.get(at)?.announced())
+    shmem::node(|state| {
+        let backend = state.backends.get(at)?;
+        let gid = backend.announced()?;
+        let is_decided = matches!(backend.follows, Some(shmem::Follower::Committed(_)))
+            || state.backend_of(&gid).is_some_and(|(_, leader)| leader.commit);
+        (!is_decided).then_some(gid)
+    })
 }
 
 /// Decides between a waiting transaction and the announced one it waits for; `false` if there is

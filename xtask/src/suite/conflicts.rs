@@ -2,9 +2,13 @@
 
 use super::arena::{Arena, is_retryable};
 use super::checks;
+use super::cut::stop_at_rest;
+use crate::cluster::Kind;
 use crate::session::{Session, SqlError};
 use crate::wait::until;
 use anyhow::{Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -29,6 +33,7 @@ checks!("conflicts":
     bank_transfers,
     sum_is_constant_in_every_snapshot,
     cancel_while_committing,
+    nobody_loses_against_what_is_committed,
 );
 
 /// Prepares both transactions up to COMMIT, commits them at the same moment.
@@ -528,4 +533,68 @@ fn cancel_while_committing(a: &Arena) -> Result<()> {
     }
     ensure!(met <= FEW, "{met} of 60 commits were reported as canceled");
     Ok(())
+}
+
+/// A session stands still while its commit is decided, and keeps its locks. Who builds on that commit elsewhere waits
+/// for them. If the two were taken for rivals, it would lose every other time.
+fn nobody_loses_against_what_is_committed(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    // Slots of other checks would keep the decision from leaving without the session.
+    let own = Arena::new(a.cluster.another("after", &[])?);
+    own.run(
+        1,
+        "CREATE TABLE x_after(id int PRIMARY KEY, v int); INSERT INTO x_after VALUES (1, 0)",
+    )?;
+    let mut rounds = 0;
+    for _ in 0..10 {
+        while !follows_a_stopped_commit(&own, rounds * 2)? {
+            rounds += 1;
+            ensure!(rounds < 20, "no decision leaves while its session stands still");
+        }
+        rounds += 1;
+    }
+    own.expect("SELECT v FROM x_after", &(rounds * 2).to_string())?;
+    own.cluster.destroy()
+}
+
+/// Two updates of a row that has the value `before`; `false` if the first one took too long for an early decision.
+fn follows_a_stopped_commit(a: &Arena, before: u32) -> Result<bool> {
+    const UPDATE: &str = "BEGIN; UPDATE x_after SET v = v + 1 WHERE id = 1; COMMIT";
+    const WITHIN: Duration = Duration::from_secs(20);
+    let waits = |node: usize, how_long: &str| -> Result<bool> {
+        let query = format!("SELECT FROM pg_locks WHERE waitstart < now() - interval '{how_long}'");
+        Ok(!a.run(node, &query)?.is_empty())
+    };
+    let (first, second, holder) = (a.by_votes(1)?, a.by_votes(2)?, a.by_votes(3)?);
+    let pid = first.backend()?;
+    let goes_on = || kill(Pid::from_raw(pid), Signal::SIGCONT);
+    holder.run("BEGIN; SELECT FROM x_after FOR UPDATE")?;
+    let follow = || -> Result<bool> {
+        until("node 3 cannot vote", WITHIN, || Ok(waits(3, "0")?.then_some(())))?;
+        stop_at_rest(a, 1, [pid])?;
+        holder.run("ROLLBACK")?;
+        let is_seen =
+            || Ok((a.ask(2, "SELECT v FROM x_after")? != before.to_string()).then_some(()));
+        if until("node 2 has the commit", WITHIN / 10, is_seen).is_err() {
+            return Ok(false);
+        }
+        std::thread::scope(|scope| {
+            let follower = scope.spawn(|| second.run(UPDATE));
+            let waited = until("the second one waits on node 1", WITHIN, || {
+                Ok((follower.is_finished() || waits(1, "50 ms")?).then_some(()))
+            });
+            goes_on()?;
+            follower.join().expect("no panic")?;
+            waited.map(|()| true)
+        })
+    };
+    let (committed, (followed, _)) = Arena::both(|| first.run(UPDATE), || (follow(), goes_on()));
+    committed?;
+    let followed = followed?;
+    if !followed {
+        second.run(UPDATE)?;
+    }
+    Ok(followed)
 }

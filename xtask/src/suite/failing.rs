@@ -649,8 +649,12 @@ fn cut_off_and_made_anew(a: &Arena) -> Result<()> {
     for words in ["node 3 is absent", "50 % of", "node 3 is cut off"] {
         says(words)?;
     }
-    let own = a.ask(1, "SELECT state FROM mtm.retained_wal WHERE id = 1")?;
-    ensure!(own == "kept", "mtm_self: {own}");
+    // Where all that was written within seconds, the members' own slots are over the limit until they move.
+    until("the log is kept for nodes 1 and 2", BACK_WITHIN, || {
+        let states = a.ask(1, "SELECT DISTINCT state FROM mtm.retained_wal WHERE id < 3")?;
+        ensure!(states == "kept", "{states}");
+        Ok(Some(()))
+    })?;
     three.start()?;
     let words =
         ["no longer has the WAL that this node needs", "mtm_slot_3", "mtmctl join --replace 3"];

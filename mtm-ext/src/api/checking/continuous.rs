@@ -111,9 +111,10 @@ pub fn compare(progress: &mut Progress, turns: &mut Turns, goes_round: bool) {
             shares.looked_again(proc::now().since(start));
         }
     }
-    if goes_round && has_time() {
+    // A round begins however long the definitions have taken, or they would be compared again for ever.
+    if goes_round && (has_time() || comparison.progress.place.is_none()) {
         let from = proc::now();
-        while has_time() && comparison.go_on(&mut tables) {}
+        while comparison.go_on(&mut tables) && has_time() {}
         shares.went_on(proc::now().since(from), comparison.progress.place.is_none());
     }
 }

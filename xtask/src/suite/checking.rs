@@ -149,7 +149,7 @@ fn snapshots_can_be_used(a: &Arena) -> Result<()> {
         ensure!(seen == "1", "node {id} shows {seen} rows");
     }
     holder.run("SELECT mtm.free_snapshots()")?;
-    let gone = shown(1).err().context("a snapshot is there after free_snapshots()")?;
+    let gone = until("the snapshot is given back", GO_ON_WITHIN, || Ok(shown(1).err()))?;
     ensure!(gone.to_string().contains("snapshot"), "{gone}");
     Ok(())
 }

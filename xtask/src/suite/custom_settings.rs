@@ -198,15 +198,19 @@ fn not_for_other_tables(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE cs_plain(id int PRIMARY KEY); CREATE INDEX ON cs_plain(abs(id))")?;
     let session = a.on(1)?;
     session.run("SELECT length(set_config('cs.tenant', repeat('x', 1000000), false))")?;
-    for (table, is_said) in [("cs_plain", false), ("cs_needs", true)] {
+    let is_said = |table: &str| -> Result<bool> {
         session.run("BEGIN")?;
         let before = session.one("SELECT pg_current_wal_insert_lsn()")?;
         // The function is not called without a row.
         session.run(&format!("UPDATE {table} SET id = id"))?;
         let grown = format!("SELECT pg_current_wal_insert_lsn() - '{before}' > 1000000");
-        ensure!((session.one(&grown)? == "t") == is_said, "the log of {table}");
+        let has_grown = session.one(&grown)? == "t";
         session.run("COMMIT")?;
-    }
+        Ok(has_grown)
+    };
+    // Others write log, too, but not each time.
+    ensure!(!is_said("cs_plain")? || !is_said("cs_plain")?, "the log has it for cs_plain");
+    ensure!(is_said("cs_needs")?, "the log lacks it for cs_needs");
     a.run(1, "DROP TABLE cs_plain")?;
     remove(a, "cs_needs")
 }

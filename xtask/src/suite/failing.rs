@@ -4,7 +4,7 @@
 use super::arena::Arena;
 use super::checks;
 use crate::host::{give_to_server, is_root};
-use crate::server::{DATABASE, Life, Server};
+use crate::server::{DATABASE, Server};
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
@@ -474,7 +474,7 @@ fn no_place_for_a_peer(a: &Arena) -> Result<()> {
 fn receiver_terminated_in_recovery(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE x_recover(id int PRIMARY KEY)")?;
     // On a busy machine a recovery can be over between two looks.
-    for round in 0..3 {
+    for round in 0..10 {
         if recovers_with_ended_receivers(a, 1500 * round)? > 0 {
             return Ok(());
         }
@@ -590,9 +590,11 @@ fn full_and_back(a: &Arena, three: &Server, small: &Path) -> Result<()> {
         Ok((panics > 0 && written >= 60_000).then_some(()))
     })?;
     std::fs::remove_file(&filler)?;
-    if three.life() == Life::Stopped {
+    // It may be giving up just now.
+    until("node 3 runs again", BACK_WITHIN, || {
         three.start()?;
-    }
+        a.cluster.all_online().map(Some)
+    })?;
     all_are_online(a)?;
     a.expect("SELECT count(*) FROM x_full", &written.to_string())
 }

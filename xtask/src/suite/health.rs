@@ -54,8 +54,9 @@ fn says_what_is_wrong(a: &Arena) -> Result<()> {
     let three = a.cluster.node(3)?;
     let from = std::fs::metadata(&one.log)?.len();
     three.kill()?;
-    let seen =
-        says(a, &["warning 2 of 3 nodes are online", "3 critical it does not say how it is"]);
+    let seen = super::failover::go_on_without(a, 3).and_then(|()| {
+        says(a, &["warning 2 of 3 nodes are online", "3 critical it does not say how it is"])
+    });
     let shown = mtmctl(&tool, &["status", &one.conninfo()]);
     three.start()?;
     seen?;

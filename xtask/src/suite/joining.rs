@@ -131,7 +131,9 @@ fn numbers_come_back(a: &Arena) -> Result<()> {
         } else {
             std::fs::remove_dir_all(&lost.data)?;
         }
-        admin(&own, 1)?.run("SELECT mtm.drop_node(3)")?;
+        until("node 3 is dropped", GO_ON_WITHIN, || {
+            Ok(Some(admin(&own, 1)?.run("SELECT mtm.drop_node(3)")?))
+        })?;
         if round == 2 {
             // What a crash within mtm.add_node() leaves.
             admin(&own, 1)?

@@ -99,16 +99,24 @@ fn walsenders_read_on(a: &Arena) -> Result<()> {
         let all = all.context("a walsender ended")?;
         Ok(all.iter().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1)))
     };
-    let before = spent()?;
-    a.run(1, "INSERT INTO l_read SELECT g, g FROM generate_series(1, 800000) g")?;
-    let end = node.one("SELECT pg_current_wal_flush_lsn()")?;
-    let behind = format!("SELECT count(*) FROM pg_stat_replication WHERE sent_lsn < '{end}'");
-    until("the walsenders of node 3 have read its log", Duration::from_secs(60), || {
-        a.run(3, "SELECT pg_logical_emit_message(false, 'a check', '')")?;
-        Ok((node.one(&behind)? == "0").then_some(()))
-    })?;
-    let after = spent()?;
-    let (own, kernel) = (after.0 - before.0, after.1 - before.1);
+    // Ticks are samples: where they do not tell yet, more of them do.
+    let (mut own, mut kernel) = (0, 0);
+    for _ in 0..3 {
+        a.run(1, "TRUNCATE l_read")?;
+        let before = spent()?;
+        a.run(1, "INSERT INTO l_read SELECT g, g FROM generate_series(1, 800000) g")?;
+        let end = node.one("SELECT pg_current_wal_flush_lsn()")?;
+        let behind = format!("SELECT count(*) FROM pg_stat_replication WHERE sent_lsn < '{end}'");
+        until("the walsenders of node 3 have read its log", Duration::from_secs(60), || {
+            a.run(3, "SELECT pg_logical_emit_message(false, 'a check', '')")?;
+            Ok((node.one(&behind)? == "0").then_some(()))
+        })?;
+        let after = spent()?;
+        (own, kernel) = (own + after.0 - before.0, kernel + after.1 - before.1);
+        if own >= 10 && kernel * 2 < own {
+            break;
+        }
+    }
     ensure!(own >= 10, "the walsenders decoded next to nothing: {own} ticks");
     // With that fault they are the same. Other work on the machine costs some, too.
     ensure!(kernel * 2 < own, "{kernel} ticks in the kernel beside {own} of decoding");

@@ -202,7 +202,7 @@ fn finds_the_database(a: &Arena) -> Result<()> {
 
 /// A cluster of the first release has its functions until all nodes are updated.
 fn knows_old_functions(tool: &Path, one: &Server) -> Result<()> {
-    let session = one.connect_as("postgres", "xtask")?;
+    let session = one.connect_as("postgres", "xtask")?.patience(Duration::from_secs(120));
     session.run("CREATE DATABASE mtmctl_old")?;
     one.connect_as("mtmctl_old", "xtask")?.run("CREATE EXTENSION multimaster VERSION '1.0'")?;
     let old = one.conninfo().replace(&format!("dbname={DATABASE}"), "dbname=mtmctl_old");

@@ -61,7 +61,7 @@ fn drained_for_everybody(a: &Arena) -> Result<()> {
         // The node's own connections are made anew.
         let nodes = "pg_stat_activity WHERE application_name = 'mtm_dmq' AND usesysid = 10 \
                      AND query LIKE '/* multimaster */ CALL mtm.dmq_receive%'";
-        boss.run(&format!("SELECT pg_terminate_backend(pid) FROM {nodes}"))?;
+        boss.run(&format!("SELECT pg_terminate_backend(pid, 4000) FROM {nodes}"))?;
         until("the other nodes are connected", WITHIN, || {
             Ok((boss.one(&format!("SELECT count(*) FROM {nodes}"))? == "2").then_some(()))
         })

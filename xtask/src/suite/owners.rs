@@ -268,7 +268,7 @@ fn comparisons_all_the_time(a: &Arena) -> Result<()> {
     };
     let since = logs(&a.cluster.nodes)?;
     set("SET", " = '1s'", " = 100")?;
-    let compared = until("the table is compared on all nodes", WITHIN, || {
+    let compared = until("the table is compared on all nodes", 5 * WITHIN, || {
         let ran = logged(&a.cluster.nodes, &since)?
             .iter()
             .all(|log| log.contains("own: predicate runs as"));

@@ -67,10 +67,7 @@ fn write(
 /// Kills node 3 and waits until the others go on.
 fn leave(a: &Arena) -> Result<()> {
     a.cluster.node(3)?.kill()?;
-    until("the others go on", WITHIN, || {
-        a.run(1, "CREATE TABLE IF NOT EXISTS r_goes_on(id int PRIMARY KEY)")?;
-        Ok(Some(()))
-    })
+    super::failover::go_on_without(a, 3)
 }
 
 fn admin(a: &Arena) -> Result<Session> {
@@ -82,7 +79,8 @@ fn is_online(a: &Arena) -> Result<()> {
         let status = a.cluster.status(a.cluster.node(3)?);
         ensure!(status == "online", "node 3 is {status}");
         Ok(Some(()))
-    })
+    })?;
+    super::failing::all_are_online(a)
 }
 
 /// Waits until workers replay on node 3; it must not be online before.

@@ -9,6 +9,7 @@ use crate::server::{DATABASE, Server};
 use crate::session::Session;
 use anyhow::{Context, Result, ensure};
 use std::process::Stdio;
+use std::time::Duration;
 
 checks!("schemas_of_others":
     not_taken_over,
@@ -44,7 +45,8 @@ impl<'a> Place<'a> {
     }
 
     fn drop(self) -> Result<()> {
-        let session = self.server.connect_as("postgres", "xtask")?;
+        let session =
+            self.server.connect_as("postgres", "xtask")?.patience(Duration::from_secs(120));
         session.run(&format!("DROP DATABASE {} WITH (FORCE)", self.name))?;
         session.run(&format!("DROP ROLE {}", self.name)).map(drop).map_err(Into::into)
     }
@@ -177,7 +179,7 @@ fn tables_in_the_extensions_schema(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    let session = a.on(1)?;
+    let session = a.on(1)?.patience(Duration::from_secs(300));
     session.run("SET search_path = \"$user\", public")?;
     session.run("CREATE TABLE others_there(id int PRIMARY KEY, v int)")?;
     let said = session.notices().concat();

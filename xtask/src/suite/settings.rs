@@ -486,9 +486,11 @@ fn a_node_without_workers_leaves(a: &Arena) -> Result<()> {
     }
     let trio = Trio::start(a, [&[], &[], &[]])?;
     trio.works()?;
-    trio.mend(3, &[("max_worker_processes", "8")])?;
     let within = Duration::from_secs(60);
     let members = "SELECT array_length(gen_members, 1) FROM mtm.status()";
+    trio.servers[2].stop()?;
+    until("node 3 is left out", within, || Ok((trio.on(1)?.one(members)? == "2").then_some(())))?;
+    trio.mend(3, &[("max_worker_processes", "8")])?;
     until("node 3 is back", within, || Ok((trio.on(1)?.one(members)? == "3").then_some(())))?;
     let mut number = 0;
     // Small changes, which it still applies, are no sign that it is well.

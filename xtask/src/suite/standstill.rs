@@ -112,6 +112,8 @@ fn one_is_away(a: &Arena) -> Result<()> {
 fn database_is_dropped_meanwhile(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE ss_drop(id int PRIMARY KEY, v int); INSERT INTO ss_drop VALUES (1, 0)")?;
     a.run(1, "CREATE DATABASE ss_other")?;
+    // DROP DATABASE would have to flush what other checks have written.
+    a.run(1, "CHECKPOINT")?;
     scope(|scope| -> Result<()> {
         let sitter = a.by_votes(3)?;
         sitter.run("BEGIN; SELECT FROM ss_drop WHERE id = 1 FOR UPDATE")?;

@@ -265,6 +265,8 @@ fn statements_wait_at_parents_and_views(a: &Arena) -> Result<()> {
     let view = "CREATE VIEW tl_all_days AS SELECT * FROM tl_days";
     a.run(1, &format!("CREATE TABLE tl_days(id int PRIMARY KEY, v int) PARTITION BY LIST (id); {}; {}; {view}", part(1), part(2)))?;
     a.run(1, "INSERT INTO tl_days VALUES (1, 1), (2, 2)")?;
+    // NOWAIT is not to meet that transaction on any node.
+    a.expect("SELECT count(*) FROM tl_days", "2")?;
     let (one, two) = (a.on(1)?, a.on(2)?);
     one.run(&format!("BEGIN; {}", part(1)))?;
     a.run(2, "BEGIN; LOCK tl_days NOWAIT")?;

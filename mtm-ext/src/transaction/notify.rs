@@ -189,13 +189,9 @@ pub fn check(notifications: &Notifications) {
 /// Lets this node's sessions hear them when the running transaction is committed, which comes next. Nobody else
 /// can add any until then: they are heard in the order of commits.
 pub fn give(notifications: &Notifications) {
-    if notifications.is_empty() {
+    // The decision stands, also if others have filled the queue since it was checked.
+    if notifications.is_empty() || !xact::lock_queue_for(notifications.size()) {
         return;
-    }
-    xact::lock_queue();
-    if !xact::queue_takes(notifications.size()) {
-        // The decision stands. Others have filled the queue since it was checked.
-        return pgrx::log!("multimaster: notifications are lost, since the NOTIFY queue is full");
     }
     for (channel, payload) in notifications.iter() {
         notify_here(channel, payload);

@@ -246,7 +246,8 @@ pub fn is_there(gid: &str) -> bool {
 
 /// Whether the transaction with this number is prepared.
 pub fn is_prepared(local: u32) -> bool {
-    const QUERY: &str = "SELECT 1 FROM pg_catalog.pg_prepared_xacts \
+    // The view would need places in the table of locks, for shared catalogs.
+    const QUERY: &str = "SELECT 1 FROM pg_catalog.pg_prepared_xact() \
          WHERE transaction = $1::pg_catalog.text::pg_catalog.xid";
     sqlrun::in_transaction(|| finds(QUERY, &local.to_string()))
 }

@@ -85,10 +85,16 @@ pub fn turn() {
         match shmem::node(|state| look(state, &gid, waits)) {
             Turn::Wait => {}
             Turn::End(commit) => end(&gid, commit),
-            Turn::Prepare => prepare(&gid),
+            Turn::Prepare if can_prepare() => prepare(&gid),
+            Turn::Prepare => {}
         }
     }
     note_durable(false);
+}
+
+/// Whether PREPARE has its places in the table of locks. Without them the transaction stays open for its outcome.
+fn can_prepare() -> bool {
+    xact::await_lock_places(PATIENCE_US, xact::transfer_fast_path_locks)
 }
 
 /// What this process has open is prepared, what it has committed is durable when this returns.

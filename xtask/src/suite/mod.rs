@@ -52,6 +52,7 @@ mod leaving;
 mod like_plain;
 pub(crate) mod load;
 mod local;
+mod lock_table;
 mod maintenance;
 mod monitoring;
 mod move_faults;
@@ -261,6 +262,7 @@ const GROUPS: &[&[Check]] = &[
     schemas_of_others::CHECKS,
     defaults_of_others::CHECKS,
     promises::CHECKS,
+    lock_table::CHECKS,
     settings::CHECKS,
     // The release that it begins with is compiled meanwhile.
     upgrade::CHECKS,

@@ -198,6 +198,17 @@ pub unsafe fn run_portal(
     unsafe { PortalRun(portal, core::ffi::c_long::MAX, true, true, to, to, completion) };
 }
 
+/// Takes a lock for the transaction; `false` if the table of locks is full, or if it is not free and nobody `waits`.
+///
+/// # Safety
+/// Inside a transaction.
+pub unsafe fn lock_if_room(tag: &pg_sys::LOCKTAG, mode: i32, waits: bool) -> bool {
+    let no_entry = core::ptr::null_mut();
+    // SAFETY: the caller's promise.
+    let got = unsafe { pg_sys::LockAcquireExtended(tag, mode, false, !waits, false, no_entry) };
+    got != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
+}
+
 /// Takes a lock for the transaction, and returns this process' entry for it.
 ///
 /// # Safety

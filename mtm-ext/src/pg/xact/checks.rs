@@ -62,9 +62,7 @@ pub fn check_notifications() -> bool {
 /// Commit is decided, and others may have filled the queue meanwhile. The server would refuse the transaction for that:
 /// it goes without its notifications, as on the other nodes.
 pub fn drop_notifications_if_full() {
-    lock_queue();
-    if !queue_takes(0) {
-        pgrx::log!("multimaster: notifications are lost, since the NOTIFY queue is full");
+    if !lock_queue_for(0) {
         // SAFETY: forgets what this transaction was to say.
         unsafe { sys::AtAbort_Notify() }
     }
@@ -81,25 +79,44 @@ pub fn check_queue(bytes: usize) {
     }
 }
 
-/// Whether the server can take notifications of so many bytes. Others add none as long as the queue is locked.
-pub fn queue_takes(bytes: usize) -> bool {
-    queue_usage_with(bytes) < QUEUE_TAKES
+/// Whether the server takes notifications of so many bytes when this transaction commits; others add none until then.
+/// If not, the log says that they are lost.
+pub fn lock_queue_for(bytes: usize) -> bool {
+    let full = if !super::lock_table::await_lock_places(LOCK_PLACE_US, lock_queue) {
+        "table of locks"
+    } else if queue_usage_with(bytes) >= QUEUE_TAKES {
+        "NOTIFY queue"
+    } else {
+        return true;
+    };
+    pgrx::log!("multimaster: notifications are lost, since the {full} is full");
+    false
 }
 
 /// Takes the lock under which the server adds notifications, until the transaction ends. Whoever has it is about
 /// to commit, and waits for nobody. Nothing here fails: that this transaction commits may be decided.
-pub fn lock_queue() {
+fn lock_queue() -> bool {
+    let tag = pg_sys::LOCKTAG {
+        locktag_field2: pg_sys::DatabaseRelationId.to_u32(),
+        locktag_type: pg_sys::LockTagType::LOCKTAG_OBJECT as u8,
+        locktag_lockmethodid: pg_sys::DEFAULT_LOCKMETHOD as u8,
+        ..Default::default()
+    };
     super::hold_interrupts();
     // SAFETY: as in `check_notifications`; a variable of this process.
-    unsafe {
+    let is_locked = unsafe {
         let timeout = (&raw mut pg_sys::LockTimeout).replace(0);
-        let (class, mode) = (pg_sys::DatabaseRelationId, pg_sys::AccessExclusiveLock as i32);
-        pg_sys::LockSharedObject(class, pg_sys::InvalidOid, 0, mode);
+        let is_locked =
+            crate::pg::compat::lock_if_room(&tag, pg_sys::AccessExclusiveLock as i32, true);
         pg_sys::LockTimeout = timeout;
-    }
+        is_locked
+    };
     super::resume_interrupts();
+    is_locked
 }
 
+/// For so many microseconds notifications wait for a place in the table of locks. Who has filled it may wait for them.
+const LOCK_PLACE_US: u64 = 5_000_000;
 /// How full the queue of notifications may be: others add theirs while this transaction is being
 /// decided. What is left are 4 GB; the server warns from here on.
 const QUEUE_FULL: f64 = 0.5;

@@ -53,7 +53,7 @@ pub fn lock_rows_again(relation: pg_sys::Oid, owner: pg_sys::ResourceOwner) {
     }
 }
 
-fn tag_of(relation: pg_sys::Oid) -> pg_sys::LOCKTAG {
+pub(super) fn tag_of(relation: pg_sys::Oid) -> pg_sys::LOCKTAG {
     pg_sys::LOCKTAG {
         locktag_field1: my_database(),
         locktag_field2: relation.to_u32(),
@@ -104,18 +104,22 @@ pub(super) fn exclusive_catalogs() -> Vec<(pg_sys::LOCKTAG, pg_sys::Oid)> {
 }
 
 fn fast_path_row_locks(relations: &mut Vec<pg_sys::Oid>) {
+    let locks = fast_path_locks().into_iter();
+    let of_rows = locks.filter(|(_, modes)| modes & 1 << (pg_sys::RowExclusiveLock - 1) != 0);
+    relations.extend(of_rows.map(|(relation, _)| relation));
+}
+
+/// Relations on which this process has locks outside of the main table, with their modes.
+pub(super) fn fast_path_locks() -> Vec<(pg_sys::Oid, u64)> {
     // SAFETY: our own PGPROC, whose fast-path fields are guarded by its fpInfoLock; they are about lock
     // modes 1 to 3, and relations of our database.
     unsafe {
         let me = pg_sys::MyProc;
         pg_sys::LWLockAcquire(&raw mut (*me).fpInfoLock, pg_sys::LWLockMode::LW_SHARED);
-        let locks = compat::fast_path_locks(me).into_iter();
-        relations.extend(
-            locks
-                .filter(|(_, modes)| modes & 1 << (pg_sys::RowExclusiveLock - 1) != 0)
-                .map(|(relation, _)| relation),
-        );
+        let mut locks = compat::fast_path_locks(me);
         pg_sys::LWLockRelease(&raw mut (*me).fpInfoLock);
+        locks.retain(|(_, modes)| *modes != 0);
+        locks
     }
 }
 

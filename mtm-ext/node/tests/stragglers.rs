@@ -6,8 +6,9 @@ use mtm_node::table::Slot;
 use mtm_node::{Core, Effect, Entry, Found, Input, Node, Rejection};
 use std::collections::VecDeque;
 
-const PLACES: usize = 128;
+const PLACES: usize = 256;
 const NODES: u8 = 3;
+const SHARE: u32 = 256 / 7;
 
 struct Host {
     core: Core,
@@ -48,7 +49,6 @@ impl Cluster {
         let mut first = None;
         let mut inputs = VecDeque::from([(id, input)]);
         while let Some((id, input)) = inputs.pop_front() {
-            self.now = self.now.plus_us(1);
             let (now, passes) = (self.now, self.passes);
             let mut out = Outbox::new();
             let mut machine = self.machine(id);
@@ -129,7 +129,7 @@ fn gid(xid: u64) -> Gid {
 fn one_that_waits_for_a_lock_stops_no_other() {
     let mut old = Cluster::new(false);
     old.stuck = vec![gid(1)];
-    assert!(old.commits(1_000) < 30, "as long as a node does not know of stragglers");
+    assert!(old.commits(1_000) <= SHARE, "as long as a node does not know of stragglers");
     let in_the_way = old.machine(1).oldest_unfinished();
     assert_eq!(in_the_way, Some((gid(1), NodeSet::only(node(NODES)))));
 
@@ -155,6 +155,75 @@ fn so_do_many() {
     cluster.stuck = (1..30).map(|n| gid(n * 7)).collect();
     assert_eq!(cluster.commits(400), 400);
     assert_eq!(cluster.machine(2).stragglers().count(), 29);
+}
+
+/// Node 1 has announced as many as it may, and all of them are stuck.
+fn crowded() -> Cluster {
+    let mut cluster = Cluster::new(true);
+    cluster.stuck = (1..=1_000).map(gid).collect();
+    let begun = cluster.commits(1_000);
+    cluster.stuck.truncate(begun as usize);
+    cluster
+}
+
+#[test]
+fn they_take_their_origins_share_and_no_more() {
+    let mut cluster = crowded();
+    assert_eq!(cluster.stuck.len(), SHARE as usize);
+    assert!(cluster.commit(2), "others have shares of their own");
+    // An origin of an earlier release goes on.
+    let beyond = gid(u64::from(SHARE) + 1);
+    assert_eq!(cluster.feed(2, Input::Delivered(beyond))[0], Effect::Hold(beyond));
+}
+
+#[test]
+fn the_end_of_one_makes_room_without_waiting_for_the_regular_checkpoint() {
+    let mut cluster = crowded();
+    assert!(!cluster.machine(1).wants_checkpoint());
+    cluster.feed(NODES, Input::TryPrepare(gid(2)));
+    for id in (0..4).flat_map(|_| 1..=NODES) {
+        cluster.now = cluster.now.plus_us(2_000);
+        cluster.feed(id, Input::Generation(mtm_generations::Input::Wake));
+    }
+    assert!(cluster.machine(1).wants_checkpoint());
+    cluster.rest();
+    assert!(!cluster.machine(1).wants_checkpoint());
+    assert_eq!(cluster.commits(100), 100);
+}
+
+/// A recovery begins at the first commit that is missing. That may be behind the syncpoint which says that the
+/// stragglers are gone (specs/adr/0115).
+#[test]
+fn they_leave_room_for_a_recovery() {
+    let mut cluster = crowded();
+    let machine = cluster.machine(NODES);
+    let remembered: Vec<_> = machine.remembered().expect("nothing is under way").collect();
+    let forgotten = *machine.forgotten();
+    for gid in std::mem::take(&mut cluster.stuck) {
+        cluster.feed(1, Input::Cancel(gid));
+    }
+    cluster.rest();
+    let first = cluster.machine(1).next_number().0;
+    while cluster.commit(1) {}
+    let end = cluster.machine(1).next_number().0;
+    assert_eq!(end - first, u64::from(SHARE));
+
+    // Node 3 comes back with its old checkpoint, and is no member.
+    let mut record = Record::initial(node(NODES), 7, NodeSet::first(NODES));
+    record.current.generation.members = NodeSet::first(NODES - 1);
+    let core = Core::new(Membership::new(record, Timing::default(), 1, true), 1_000);
+    cluster.hosts[usize::from(NODES) - 1] = Host { core, slots: vec![Slot::FREE; PLACES] };
+    cluster.feed(NODES, Input::Forgotten(forgotten));
+    for (gid, found) in remembered {
+        cluster.feed(NODES, Input::Found { gid, found });
+    }
+    cluster.feed(NODES, Input::ScanComplete { next: Xid(1) });
+    cluster.rest();
+    for gid in (first..end).map(gid) {
+        let effects = cluster.feed(NODES, Input::Replay { num: GenNum(1), gid });
+        assert_eq!(effects[0], Effect::ApplyCommitted(gid));
+        cluster.feed(NODES, Input::RecoveryDone(gid));
+    }
 }
 
 #[test]

@@ -429,7 +429,7 @@ impl Machine for Node<'_> {
             Input::Saved(below) => {
                 self.core.retention.saved(&below);
                 // Those that are here now count on: who recovers may not count again for long.
-                self.count_stragglers();
+                self.count_saved_stragglers();
             }
             Input::RecoveryDone(gid) => self.recovery_done(now, gid, out),
             Input::DonorHoldsNoMore(num) => self.donor_holds_no_more(num, out),

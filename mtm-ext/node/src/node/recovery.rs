@@ -54,6 +54,7 @@ impl Node<'_> {
             return Err(Misuse::NotFenced);
         }
         self.core.retention.go_on_with(next);
+        self.count_saved_stragglers();
         self.generation(now, generations::Input::Fenced(false), out)?;
         let mut effects = Outbox::new();
         self.core.membership.resume(&mut effects);

@@ -43,6 +43,10 @@ pub(super) struct Retention {
     asked: bool,
     /// The most stragglers at once, since the last checkpoint but one and since the last one.
     pub(super) stragglers: [u64; 2],
+    /// How many stragglers each origin has.
+    pub(super) stragglers_of: [u64; MAX_NODES as usize],
+    /// How many of them were below `saved` at the last checkpoint: they are a part of its share.
+    pub(super) saved_stragglers_of: [u64; MAX_NODES as usize],
 }
 
 impl Retention {
@@ -58,6 +62,8 @@ impl Retention {
             last_said: NOTHING,
             asked: false,
             stragglers: [0; 2],
+            stragglers_of: [0; MAX_NODES as usize],
+            saved_stragglers_of: [0; MAX_NODES as usize],
         }
     }
 

@@ -6,11 +6,11 @@
 //! what they have finished beyond such transactions, and name these. Whoever forgets what is below a number
 //! keeps those in its table, whatever it has of them: "below, and not in the table" still means "finished by all".
 
-use super::retention::Retention;
+use super::retention::{Below, Retention};
 use super::{Bug, Effect, Node};
 use crate::entry::{Entry, Role};
 use crate::peer_message::{FinishedExcept, NAMED, PeerMessage};
-use mtm_core::{GenNum, Gid, NodeId, NodeSet, Outbox, Xid};
+use mtm_core::{GenNum, Gid, MAX_NODES, NodeId, NodeSet, Outbox, Xid};
 use mtm_paxos::commit::Participant;
 
 impl Node<'_> {
@@ -192,8 +192,23 @@ impl Node<'_> {
 
     /// How many stragglers there are, for [`Self::has_room_for`].
     pub(super) fn count_stragglers(&mut self) {
-        let n = self.stragglers().count() as u64;
-        let most = &mut self.core.retention.stragglers[1];
-        *most = n.max(*most);
+        let counts = self.stragglers_below(self.forgotten());
+        let retention = &mut self.core.retention;
+        retention.stragglers_of = counts;
+        retention.stragglers[1] = retention.stragglers[1].max(counts.iter().sum());
+    }
+
+    /// The same after a checkpoint or a restart, and for [`Self::is_within_share`], too.
+    pub(super) fn count_saved_stragglers(&mut self) {
+        self.count_stragglers();
+        self.core.retention.saved_stragglers_of = self.stragglers_below(&self.core.retention.saved);
+    }
+
+    fn stragglers_below(&self, below: &Below) -> [u64; MAX_NODES as usize] {
+        let mut counts = [0; MAX_NODES as usize];
+        for gid in self.stragglers().filter(|gid| gid.xid < below[gid.origin.index()]) {
+            counts[gid.origin.index()] += 1;
+        }
+        counts
     }
 }

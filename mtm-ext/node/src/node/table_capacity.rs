@@ -6,7 +6,8 @@
 //!
 //! Numbers of one origin are consecutive. So the numbers in use beyond what is saved as forgotten,
 //! of all origins together, and stragglers, bound what a restart finds, and they stay within the table's places.
-//! That one origin does not take the room of others, each has a share.
+//! That one origin does not take the room of others, each has a share. Its stragglers are a part of it:
+//! the places beyond all shares are for recovery, which cannot wait for a straggler to end.
 
 use super::Node;
 use super::retention::Retention;
@@ -17,9 +18,9 @@ const fn between(high: Xid, low: Xid) -> u64 {
 }
 
 impl Node<'_> {
-    /// How far one origin may go beyond what is saved as forgotten. Twice as much of each node
-    /// fits in: whoever recovers may have saved that much less than its donor when the donor took
-    /// a transaction.
+    /// How many places one origin may take: for its stragglers, and for its numbers beyond what is
+    /// saved as forgotten. Twice as much of each node fits in: whoever recovers may have saved that
+    /// much less than its donor when the donor took a transaction.
     pub(super) fn share(&self) -> u64 {
         let nodes = self.core.membership.current().generation.configured.nodes.len() as u64;
         (self.table.capacity() as u64 / (2 * nodes + 1)).max(1)
@@ -38,24 +39,33 @@ impl Node<'_> {
         used <= self.table.capacity() as u64 || self.table.get(gid).is_some()
     }
 
+    /// How much of its share the origin with this index takes with its numbers below `end`.
+    const fn taken(&self, origin: usize, end: Xid) -> u64 {
+        let Retention { saved, saved_stragglers_of, .. } = &self.core.retention;
+        between(end, saved[origin]).saturating_add(saved_stragglers_of[origin])
+    }
+
     /// Whether this new transaction is within its origin's share, too.
     pub(super) fn is_within_share(&self, gid: &Gid) -> bool {
-        let saved = self.core.retention.saved[gid.origin.index()];
-        self.has_room_for(gid)
-            && (between(gid.xid, saved) < self.share() || self.table.get(gid).is_some())
+        let taken = self.taken(gid.origin.index(), gid.xid);
+        self.has_room_for(gid) && (taken < self.share() || self.table.get(gid).is_some())
     }
 
     /// Whether some origin has used half of its share.
     pub(super) fn is_tight(&self) -> bool {
-        let Retention { saved, highest, .. } = &self.core.retention;
         let half = self.share() / 2;
-        highest.iter().zip(saved).any(|(high, low)| between(*high, *low) > half)
+        self.core.retention.highest.iter().enumerate().any(|(i, high)| self.taken(i, *high) > half)
     }
 
-    /// Whether a checkpoint would make much room.
+    /// Whether a checkpoint would make much room, compared with what stragglers leave of a share.
     pub fn wants_checkpoint(&self) -> bool {
-        let Retention { forgotten, saved, .. } = &self.core.retention;
-        let part = (self.share() / 4).max(1);
-        forgotten.iter().zip(saved).any(|(new, old)| between(*new, *old) >= part)
+        let Retention { forgotten, saved, stragglers_of, saved_stragglers_of, .. } =
+            &self.core.retention;
+        let share = self.share();
+        saved_stragglers_of.iter().enumerate().any(|(i, stragglers)| {
+            let ended = stragglers.saturating_sub(stragglers_of[i]);
+            let part = (share.saturating_sub(*stragglers) / 4).max(1);
+            between(forgotten[i], saved[i]).saturating_add(ended) >= part
+        })
     }
 }

@@ -158,6 +158,16 @@ fn aborted_stragglers_do_not_fill_the_table_of_who_recovers() {
     assert_eq!(run(&Plan::new(30_002_650, Shape::Nodes(5)), false).violation, None);
 }
 
+/// Stragglers took most places of all tables, and left none for what a recovery meets before its first syncpoint.
+#[test]
+fn stragglers_leave_room_for_who_recovers() {
+    for seed in [45_060_474, 45_066_202] {
+        let verdict = run(&Plan::new(seed, Shape::Nodes(5)), false);
+        assert_eq!(verdict.violation, None);
+        assert!(verdict.coverage.stragglers <= 64 / 2, "seed {seed}: {:?}", verdict.coverage);
+    }
+}
+
 /// A recovery drops what a crash has left prepared of the node's own. After the next restart it finds nothing of them.
 #[test]
 fn own_transactions_that_were_dropped_are_forgotten_by_all() {

@@ -4,11 +4,11 @@ use super::shared::{
     Context, PIECE_BYTES, Txn, encode_row, give_back, plugin, send, send_unavailable, take_ddl,
     take_marker, user_prepared, write,
 };
-use super::state::{Current, Kept};
+use super::state::{Current, Kept, Plugin};
 use super::{group, locks, stream};
 use crate::pg::reorder_buffer as flags;
 use crate::pg::{shmem, walwake};
-use crate::rows::Encoded;
+use crate::rows::{Encoded, Unshippable};
 use core::ffi::{CStr, c_char, c_int};
 use mtm_core::{Gid, Lsn};
 use mtm_logrep::announcement::{
@@ -39,12 +39,25 @@ pub(super) unsafe extern "C-unwind" fn change(
     change: *mut pg_sys::ReorderBufferChange,
 ) {
     // SAFETY: within a callback, with its arguments.
+    unsafe { append_row(ctx, |plugin, rows| encode_row(plugin, rows, relation, change)) }
+}
+
+/// Appends the change or the lock of a row that `encode` writes.
+///
+/// # Safety
+/// Within a callback.
+unsafe fn append_row(
+    ctx: Context,
+    encode: impl FnOnce(&mut Plugin, Rows) -> Result<Encoded, Unshippable>,
+) {
+    // SAFETY: the caller's promise.
     unsafe {
         let plugin = plugin(ctx);
         if plugin.current.as_ref().is_none_or(|current| current.failed) {
             return;
         }
-        match encode_row(plugin, plugin.said.rows(), relation, change) {
+        let rows = plugin.said.rows();
+        match encode(plugin, rows) {
             Ok(_) if plugin.group.is_replaying() => {}
             Ok(Encoded::Appended) if plugin.buffer.len() >= PIECE_BYTES => send_piece(ctx, false),
             Ok(_) => {}
@@ -123,18 +136,7 @@ pub(super) unsafe extern "C-unwind" fn message(
                 }
             }
         } else if transactional && prefix == LOCK_PREFIX.as_bytes() {
-            let plugin = plugin(ctx);
-            if plugin.current.as_ref().is_some_and(|current| !current.failed) {
-                let is_group = plugin.group.is_replaying();
-                match locks::take(plugin, plugin.said.rows(), content) {
-                    Ok(_) if plugin.buffer.len() >= PIECE_BYTES && !is_group => {
-                        send_piece(ctx, false)
-                    }
-                    Ok(_) => {}
-                    Err(error) if is_group => plugin.group.fail(error.to_string()),
-                    Err(error) => send_unshippable(ctx, &error.to_string()),
-                }
-            }
+            append_row(ctx, |plugin, rows| locks::take(plugin, rows, content));
         } else if transactional && prefix == NOTIFY_PREFIX.as_bytes() {
             let plugin = plugin(ctx);
             if plugin.current.as_ref().is_some_and(|current| !current.failed) {

@@ -12,7 +12,7 @@ use super::shared::{
 };
 use super::state::Plugin;
 use crate::pg::reorder_buffer as flags;
-use crate::rows::Encoded;
+use crate::rows::{Encoded, Unshippable};
 use core::ffi::{CStr, c_char, c_int};
 use mtm_logrep::announcement::{
     DDL_PREFIX, LOCK_PREFIX, MARKER_PREFIX, NOTIFY_PREFIX, USER_PREFIX,
@@ -162,16 +162,33 @@ unsafe fn append_change(
 ) {
     // SAFETY: within a callback, with its arguments; a change belongs to a live transaction.
     unsafe {
+        if plugin(ctx).streams.current().rows() != Rows::None {
+            let subxid = (*(*change).txn).xid.into_inner();
+            append_row(ctx, subxid, |plugin, rows| encode_row(plugin, rows, relation, change));
+        }
+    }
+}
+
+/// Appends the change or the lock of a row that `encode` writes for this (sub)transaction.
+///
+/// # Safety
+/// Within a callback.
+unsafe fn append_row(
+    ctx: Context,
+    subxid: u32,
+    encode: impl FnOnce(&mut Plugin, Rows) -> Result<Encoded, Unshippable>,
+) {
+    // SAFETY: the caller's promise.
+    unsafe {
         let plugin = plugin(ctx);
         let early = plugin.streams.current();
         let rows = early.rows();
-        if early.failure().is_some() || rows == Rows::None {
+        if early.failure().is_some() {
             return;
         }
-        let subxid = (*(*change).txn).xid.into_inner();
         let before = (plugin.buffer.len(), plugin.streams.speaks_of);
         speak_of(plugin, subxid);
-        match encode_row(plugin, rows, relation, change) {
+        match encode(plugin, rows) {
             Ok(Encoded::Appended) if plugin.buffer.len() >= PIECE_BYTES => send_part(ctx),
             Ok(Encoded::Appended) => {}
             // A table of this node alone is nothing to speak of.
@@ -268,23 +285,9 @@ unsafe fn append_message(
             return;
         }
         if transactional && prefix == LOCK_PREFIX.as_bytes() {
-            let early = plugin.streams.current();
-            let rows = early.rows();
-            if early.failure().is_some() {
-                return;
-            }
-            let before = (plugin.buffer.len(), plugin.streams.speaks_of);
-            speak_of(plugin, speaker(txn));
-            match locks::take(plugin, rows, content) {
-                Ok(Encoded::Appended) if plugin.buffer.len() >= PIECE_BYTES => send_part(ctx),
-                Ok(Encoded::Appended) => {}
-                Ok(Encoded::Skipped) => take_back(plugin, before),
-                Err(error) => {
-                    take_back(plugin, before);
-                    plugin.streams.current().fail(speaker(txn), error.to_string());
-                }
-            }
-            return;
+            return append_row(ctx, speaker(txn), |plugin, rows| {
+                locks::take(plugin, rows, content)
+            });
         }
         if !transactional || prefix != DDL_PREFIX.as_bytes() {
             return;

@@ -6,6 +6,7 @@
 
 use super::{applying, changed_objects};
 use crate::pg::catalog;
+use crate::pg::compat::server::CONVALIDATED;
 use crate::pg::parse::{bytes, tag};
 use pgrx::pg_sys::{self, NodeTag, Oid};
 
@@ -139,7 +140,7 @@ unsafe fn set_valid(constraint: Oid) {
     let lock = pg_sys::RowExclusiveLock as i32;
     // SAFETY: the catalog has this column. The row is a copy, which takes the place of the old one.
     unsafe {
-        let mut column = i32::from(pg_sys::get_attnum(CONSTRAINTS, c"convalidated".as_ptr()));
+        let mut column = i32::from(CONVALIDATED);
         let (mut value, mut is_null) = (pg_sys::Datum::from(true), false);
         let catalog = pg_sys::table_open(CONSTRAINTS, lock);
         let row = pg_sys::SearchSysCacheCopy(cache, constraint.into(), none, none, none);

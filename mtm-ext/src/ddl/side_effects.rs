@@ -65,9 +65,9 @@ unsafe fn written(desc: *const pg_sys::QueryDesc) -> Option<pg_sys::Oid> {
 /// fire where a peer's work is done, and on his own node only a superuser can have that.
 fn escapes_triggers(table: pg_sys::Oid, has_view: bool) -> bool {
     let has_some = |table: pg_sys::Oid| {
-        // SAFETY: the table is locked, by the statement or by `family`, and has so many triggers.
+        // SAFETY: the table is open, and has so many triggers. TRUNCATE asks before it has its lock.
         unsafe {
-            let relation = pg_sys::table_open(table, pg_sys::NoLock.cast_signed());
+            let relation = pg_sys::table_open(table, pg_sys::AccessShareLock.cast_signed());
             let is_usual = |trigger: &pg_sys::Trigger| {
                 trigger.tgenabled as u8 == pg_sys::TRIGGER_FIRES_ON_ORIGIN
             };
@@ -80,7 +80,7 @@ fn escapes_triggers(table: pg_sys::Oid, has_view: bool) -> bool {
                     .iter()
                     .any(is_usual)
                 });
-            pg_sys::table_close(relation, pg_sys::NoLock.cast_signed());
+            pg_sys::table_close(relation, pg_sys::AccessShareLock.cast_signed());
             has_some
         }
     };

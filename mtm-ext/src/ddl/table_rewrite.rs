@@ -60,9 +60,9 @@ pub(crate) fn created(relation: pg_sys::Oid) {
     if !EMPTYING.get() || super::is_local(home.of) {
         return;
     }
-    // SAFETY: the statement has locked the table exclusively; NoLock takes no other.
+    // SAFETY: the table is locked. The statement has not done so with a TOAST table, which autovacuum visits alone.
     let emptied = unsafe {
-        let table = pg_sys::table_open(home.of, pg_sys::NoLock as i32);
+        let table = pg_sys::table_open(home.of, pg_sys::AccessExclusiveLock as i32);
         let persistence = (*(*table).rd_rel).relpersistence;
         // Each node rewrites its own rows of an unlogged table.
         let own = !home.permanent && persistence as u8 == pg_sys::RELPERSISTENCE_UNLOGGED;

@@ -282,7 +282,9 @@ unsafe fn set_label(relation: pg_sys::Oid) {
 pub(crate) fn keep_object_here(class: pg_sys::Oid, object: pg_sys::Oid) {
     let object = pg_sys::ObjectAddress { classId: class, objectId: object, objectSubId: 0 };
     // SAFETY: the label is copied.
-    unsafe { pg_sys::SetSecurityLabel(&raw const object, PROVIDER.as_ptr(), LOCAL.as_ptr()) };
+    crate::pg::sqlrun::with_any_snapshot(|| unsafe {
+        pg_sys::SetSecurityLabel(&raw const object, PROVIDER.as_ptr(), LOCAL.as_ptr());
+    });
 }
 
 /// A local table that a statement may make common to all nodes.

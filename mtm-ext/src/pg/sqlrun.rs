@@ -150,6 +150,13 @@ pub fn with_snapshot(body: impl FnOnce()) {
     }
 }
 
+/// Runs `body`, which writes to a catalog. Its long values need a snapshot, and statements CONCURRENTLY have none in
+/// their later transactions.
+pub fn with_any_snapshot(body: impl FnOnce()) {
+    // SAFETY: reads a variable of this process.
+    if unsafe { pg_sys::ActiveSnapshotSet() } { body() } else { with_snapshot(body) }
+}
+
 /// A relation's name, without its schema; empty if it is gone.
 pub fn relation_name(relation: pg_sys::Oid) -> String {
     // SAFETY: a syscache lookup inside a transaction; the copy is palloc'd.

@@ -22,6 +22,7 @@ checks!("newer":
     triggers_on_login_that_are_not_committed,
     new_expressions,
     maintainers_reindex,
+    indexes_with_long_expressions,
     old_and_new_rows_returned,
     virtual_generated_columns,
     keys_without_overlaps,
@@ -425,4 +426,27 @@ fn identities_of_half_detached_partitions(a: &Arena) -> Result<()> {
     a.ids().into_iter().try_for_each(|id| {
         Ok(super::failing::admin(a, id)?.run("DROP TABLE n_half_1, n_half").map(drop)?)
     })
+}
+
+/// `pg_index` keeps them out of line, where nothing is read or written without a snapshot.
+fn indexes_with_long_expressions(a: &Arena) -> Result<()> {
+    if major() < 18 {
+        return Ok(());
+    }
+    a.run(1, "CREATE TABLE n_long(id int PRIMARY KEY, v text); INSERT INTO n_long VALUES (1, 'a'), (2, 'a')")?;
+    let long = a.ask(1, "SELECT string_agg(md5(g::text), '') FROM generate_series(1, 500) g")?;
+    let create =
+        format!("CREATE UNIQUE INDEX CONCURRENTLY n_long_v ON n_long(v) WHERE v <> '{long}'");
+    let refused = a.on(1)?.refused(&create)?;
+    ensure!(refused.state == "23505", "{refused}");
+    a.run(1, "DELETE FROM n_long WHERE id = 2")?;
+    a.run(2, "REINDEX INDEX CONCURRENTLY n_long_v")?;
+    a.expect("SELECT indisvalid FROM pg_index WHERE indexrelid = 'n_long_v'::regclass", "t")?;
+    a.run(3, "DROP INDEX CONCURRENTLY n_long_v")?;
+    a.run(1, &create)?;
+    a.run(2, "REINDEX TABLE CONCURRENTLY n_long")?;
+    a.expect(
+        "SELECT count(*) FROM pg_index WHERE indrelid = 'n_long'::regclass AND indisvalid",
+        "2",
+    )
 }

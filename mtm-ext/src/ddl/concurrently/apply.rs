@@ -6,7 +6,7 @@ use crate::ddl::applying::replays;
 use crate::ddl::permission_checks::{Right, check, locked};
 use crate::ddl::{changed_objects, skip_statement, touched_relations};
 use crate::pg::parse::{elements, tag};
-use crate::pg::{compat, rights};
+use crate::pg::{compat, rights, sqlrun};
 use crate::rows::{self, function_rights};
 use mtm_logrep::ddl::Flags;
 use pgrx::pg_sys::{self, IndexStateFlagsAction, NodeTag};
@@ -179,12 +179,12 @@ pub(super) fn make_valid(index: pg_sys::Oid, is_built: bool) {
         // A DROP INDEX CONCURRENTLY that has failed since may have taken it out of use.
         if state.ready && (is_built || is_complete(index)) {
             let action = IndexStateFlagsAction::INDEX_CREATE_SET_VALID;
-            pg_sys::index_set_state_flags(index, action);
+            sqlrun::with_any_snapshot(|| pg_sys::index_set_state_flags(index, action));
             pg_sys::CacheInvalidateRelcacheByRelid(table);
         } else if skip_statement::does_without() && rows::calls_functions(index) {
             rows::give_up(index);
         } else {
-            rebuild(index, table);
+            sqlrun::with_any_snapshot(|| rebuild(index, table));
         }
         pg_sys::CommandCounterIncrement();
     }

@@ -243,7 +243,8 @@ pub(super) fn dropped_meanwhile() -> ! {
 fn retire(index: pg_sys::Oid, table: pg_sys::LockRelId) {
     transaction(|| wait_for_lockers(&table, pg_sys::AccessExclusiveLock));
     // SAFETY: invalid, and no query that has begun before uses it.
-    transaction(|| unsafe { pg_sys::index_concurrently_set_dead(table.relId, index) });
+    let set_dead = || unsafe { pg_sys::index_concurrently_set_dead(table.relId, index) };
+    transaction(|| sqlrun::with_snapshot(set_dead));
     transaction(|| wait_for_lockers(&table, pg_sys::AccessExclusiveLock));
     unlock(table, pg_sys::ShareUpdateExclusiveLock);
 }
@@ -304,7 +305,7 @@ fn prepare(index: pg_sys::Oid) -> bool {
         let row = pg_sys::SearchSysCacheCopy(cache, index.into(), NONE, NONE, NONE);
         let form = &mut *pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_index>();
         (form.indisvalid, form.indisready, form.indislive) = (false, false, true);
-        pg_sys::CatalogTupleUpdate(catalog, &raw mut (*row).t_self, row);
+        sqlrun::with_snapshot(|| pg_sys::CatalogTupleUpdate(catalog, &raw mut (*row).t_self, row));
         pg_sys::table_close(catalog, lock);
         pg_sys::CacheInvalidateRelcacheByRelid(pg_sys::IndexGetRelation(index, false));
     }

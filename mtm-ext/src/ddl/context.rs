@@ -271,7 +271,11 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
     drop((login, spared));
     // SAFETY: ends our nest level: every setting gets its former value. The session's user had none,
     // so the server leaves it as it was set.
-    unsafe { pg_sys::AtEOXact_GUC(false, level) };
+    unsafe {
+        // The session's user is not changed within a restricted operation.
+        pg_sys::SetUserIdAndSecContext(current, 0);
+        pg_sys::AtEOXact_GUC(false, level);
+    }
     // SAFETY: the values from above.
     unsafe {
         pg_sys::SetSessionAuthorization(session, pg_sys::superuser_arg(session));

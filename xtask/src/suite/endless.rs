@@ -280,6 +280,10 @@ fn leave_nothing_for_others(a: &Arena) -> Result<()> {
 
 /// Other nodes cannot take them from the transaction of a statement.
 fn settings_of_the_transaction(a: &Arena) -> Result<()> {
+    // Later servers refuse such a function themselves.
+    if crate::host::major() > 15 {
+        return Ok(());
+    }
     let create = "CREATE FUNCTION e_set() RETURNS int LANGUAGE sql SET transaction_isolation FROM CURRENT AS 'SELECT 1'";
     if a.cluster.kind == Kind::Multimaster {
         let session = a.on(1)?;

@@ -37,6 +37,9 @@ fn incremental_backup(a: &Arena) -> Result<()> {
     alone.make_home()?;
     a.run(1, "CREATE TABLE nc_rows(id int PRIMARY KEY, filling text)")?;
     a.run(1, "INSERT INTO nc_rows SELECT g, repeat('x', 500) FROM generate_series(1, 5000) g")?;
+    // Or the next reader or autovacuum would change every page.
+    a.expect("SELECT count(*) FROM nc_rows", "5000")?;
+    a.run(3, "VACUUM (FREEZE) nc_rows")?;
     set(a, 3, &[("summarize_wal", "on")])?;
     let tried = back_up(a, &alone);
     set(a, 3, &[("summarize_wal", "off")])?;

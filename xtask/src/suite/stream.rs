@@ -4,7 +4,7 @@
 use super::arena::Arena;
 use super::checks;
 use super::stream_reader::{Event, Said, Slot, hex};
-use crate::host::{USUAL, major};
+use crate::host::major;
 use crate::server::DATABASE;
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -174,9 +174,8 @@ fn replays_with_schema_changes(a: &Arena) -> Result<()> {
         let rows = all[at].rows()?;
         // Where the rows of a rewritten table travel, the end of the statement does, too.
         let added = if node == 1 { "!!" } else { "!" };
-        // The names that node 1 has chosen follow the statement, and what all have done comes last, if it is compared.
-        let done = if major() == USUAL { "!" } else { "" };
-        let expected = format!("!!+st_ddl{node}(1)+st_ddl{node}(2){added}+st_ddl{node}(3,y){done}");
+        // The names that node 1 has chosen follow the statement, and what all have done comes last.
+        let expected = format!("!!+st_ddl{node}(1)+st_ddl{node}(2){added}+st_ddl{node}(3,y)!");
         ensure!(rows == expected, "{rows} instead of {expected}");
         let rows = all[at + 1].rows()?;
         let end = format!("+st_ddl{node}(4,z)");

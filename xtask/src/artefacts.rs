@@ -3,7 +3,7 @@
 //! Nothing is installed into the system: settings point a server at the tree. Files are replaced by renaming, because running servers have the old
 //! library mapped and writing into it would crash them.
 
-use crate::host::{USUAL, bindir, major, repository};
+use crate::host::{bindir, is_usual, major, repository, variant};
 use crate::postgres::{only_extensions, own_root};
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
@@ -86,11 +86,11 @@ fn compile(package: &str, target: &str, profile: Profile) -> Result<Vec<PathBuf>
         // Optimizing across units would compile most of the extension again after each change.
         command.env("CARGO_PROFILE_DEV_LTO", "off");
     }
-    if package == "mtm-ext" && major() != USUAL {
+    if package == "mtm-ext" && !is_usual() {
         // Its bindings differ: a directory of its own keeps both.
         let feature = format!("pg{}", major());
         command.args(["--no-default-features", "--features", &feature]);
-        command.arg("--target-dir").arg(repository().join("target").join(feature));
+        command.arg("--target-dir").arg(repository().join(format!("target/pg{}", variant())));
         command.env("PGRX_PG_CONFIG_PATH", bindir().join("pg_config"));
     }
     let output = command.stderr(Stdio::inherit()).output().context("cannot run cargo")?;

@@ -14,10 +14,13 @@ use std::process::{Command, ExitCode};
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", disable_help_subcommand = true)]
 struct Line {
-    /// The major version of `PostgreSQL`, 15 to 18 (default: the cluster's own, else 15). It is built from
-    /// Debian's source package if it is not installed.
+    /// The major version of `PostgreSQL`, 15 to 18 (default: the cluster's own, else 15). It is
+    /// downloaded if it is not installed.
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u32).range(i64::from(USUAL)..=i64::from(NEWEST)))]
     pg: Option<u32>,
+    /// Use a server with assertions, which is built from Debian's source package the first time.
+    #[arg(long, global = true)]
+    assertions: bool,
     #[command(subcommand)]
     verb: Verb,
 }
@@ -135,6 +138,9 @@ pub fn main() -> ExitCode {
     let line = Line::parse();
     if let Some(version) = line.pg {
         let _ = crate::host::choose(version);
+    }
+    if line.assertions {
+        crate::host::choose_assertions();
     }
     let result = match line.verb {
         Verb::Demo(options) => crate::demo::run(&options),

@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The `PostgreSQL` major version that everything is run with unless somebody chooses another one.
 pub const USUAL: u32 = 15;
@@ -29,6 +30,31 @@ pub fn choose(version: u32) -> Result<()> {
 #[must_use]
 pub fn major() -> u32 {
     *CHOSEN.get_or_init(|| USUAL)
+}
+
+static ASSERTIONS: AtomicBool = AtomicBool::new(false);
+
+/// From now on everything is run with a server that is built with assertions.
+pub fn choose_assertions() {
+    ASSERTIONS.store(true, Ordering::Relaxed);
+}
+
+/// Whether that was chosen.
+#[must_use]
+pub fn has_assertions() -> bool {
+    ASSERTIONS.load(Ordering::Relaxed)
+}
+
+/// Whether the server is the one that is used unless somebody chooses another one.
+#[must_use]
+pub fn is_usual() -> bool {
+    major() == USUAL && !has_assertions()
+}
+
+/// What tells the chosen server from others, in the names of directories.
+#[must_use]
+pub fn variant() -> String {
+    format!("{}{}", major(), if has_assertions() { "-assertions" } else { "" })
 }
 
 /// An account other than our own under which servers run.

@@ -7,6 +7,7 @@
 pub mod applications;
 pub mod apt;
 pub mod artefacts;
+pub mod assertions;
 pub mod baseline;
 pub mod bench;
 pub mod binaries;

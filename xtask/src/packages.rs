@@ -2,7 +2,7 @@
 //!
 //! Only root installs, and says so first; anybody else is told the exact command.
 
-use crate::host::{USUAL, bindir, is_root, major};
+use crate::host::{bindir, is_root, is_usual, major};
 use anyhow::{Context, Result, bail};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -36,6 +36,21 @@ const FOR_SERVER: Needed =
 const FOR_SOURCES: Needed = &[
     ("dpkg-dev", "/usr/bin/dpkg-source"),
     ("debian-keyring", "/usr/share/keyrings/debian-keyring.gpg"),
+];
+
+/// What a server is built from its sources with.
+const FOR_BUILDING: Needed = &[
+    ("make", ""),
+    ("bzip2", ""),
+    ("perl", ""),
+    ("bison", ""),
+    ("flex", ""),
+    ("libssl-dev", ""),
+    ("libicu-dev", ""),
+    ("liblz4-dev", ""),
+    ("libxml2-dev", ""),
+    ("uuid-dev", ""),
+    ("zlib1g-dev", ""),
 ];
 
 /// Debian's switch against creating (and starting) a default cluster at installation.
@@ -108,12 +123,20 @@ fn is_installed(package: &str) -> bool {
     query.is_ok_and(|out| out.stdout == b"installed")
 }
 
+/// Makes sure that a server can be built from its sources.
+///
+/// # Errors
+/// As [`ensure`].
+pub fn ensure_for_building() -> Result<()> {
+    install(FOR_BUILDING)
+}
+
 /// Makes sure that everything needed to build the extension and to run servers is there.
 ///
 /// # Errors
 /// With the command to run, when we may not install; or when installing failed.
 pub fn ensure() -> Result<()> {
-    if major() == USUAL {
+    if is_usual() {
         return install(&[SERVER, FOR_EXTENSION].concat());
     }
     install(FOR_EXTENSION)?;

@@ -1,6 +1,6 @@
 //! The server of the chosen major version: the system's, or one of our own.
 
-use crate::host::{USUAL, default_directory, major};
+use crate::host::{default_directory, has_assertions, is_usual, major, variant};
 use crate::server::said_by;
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,8 @@ use std::sync::OnceLock;
 #[must_use]
 pub fn directory() -> PathBuf {
     let systems = below(Path::new("/"));
-    if major() == USUAL || is_complete(&systems) { systems } else { below(&own()) }
+    let is_installed = is_complete(&systems) && !has_assertions();
+    if is_usual() || is_installed { systems } else { below(&own()) }
 }
 
 /// The same for any major version.
@@ -42,7 +43,7 @@ fn below(root: &Path) -> PathBuf {
 /// Where a server of our own goes.
 fn own() -> PathBuf {
     static PLACE: OnceLock<PathBuf> = OnceLock::new();
-    let name = format!("postgresql-{}", major());
+    let name = format!("postgresql-{}", variant());
     let place = || default_directory(&name).unwrap_or_else(|_| PathBuf::from(".mtm").join(&name));
     PLACE.get_or_init(place).clone()
 }
@@ -79,7 +80,10 @@ pub fn ensure() -> Result<()> {
     if is_complete(&place) {
         return Ok(());
     }
-    eprintln!("PostgreSQL {} is not installed; it goes to {}", major(), own().display());
+    eprintln!("PostgreSQL {} is not installed; it goes to {}", variant(), own().display());
+    if has_assertions() {
+        return crate::assertions::build(&place);
+    }
     if major() == 16 {
         return crate::sixteen::unpack(&place);
     }

@@ -120,7 +120,7 @@ mod waits;
 
 use crate::artefacts::Profile;
 use crate::cluster::{Cluster, Kind, Order};
-use crate::host::{default_directory, yield_to_others};
+use crate::host::{default_directory, has_assertions, yield_to_others};
 use crate::server::{Server, free_ports};
 use anyhow::{Context, Result};
 use arena::Arena;
@@ -502,7 +502,7 @@ fn run_check(arena: &Arena, check: &Check) -> Result<(), String> {
     let _together = (!alone).then(|| MACHINE.read().unwrap_or_else(PoisonError::into_inner));
     let start = Instant::now();
     arena.mark_logs(&check.full_name());
-    let result = catch_unwind(AssertUnwindSafe(|| (check.run)(arena)))
+    let result = catch_unwind(AssertUnwindSafe(|| without_failed_assertions(arena, check)))
         .unwrap_or_else(|panic| Err(anyhow::anyhow!("panicked: {}", words_of(&*panic))));
     let seconds = start.elapsed().as_secs_f64();
     let result = result.map_err(|error| indented(&format!("{error:#}")) + &arena.log_extract());
@@ -512,6 +512,19 @@ fn run_check(arena: &Arena, check: &Check) -> Result<(), String> {
     };
     print!("check {} ... {word} ({seconds:.2} s)\n{}{said}", check.full_name(), NOTES.take());
     result
+}
+
+/// Runs a check. The cluster may get over a node that an assertion has stopped, and the check would not notice.
+fn without_failed_assertions(arena: &Arena, check: &Check) -> Result<()> {
+    let nodes = if has_assertions() { &arena.cluster.nodes[..] } else { &[] };
+    let length = |node: &Server| std::fs::metadata(&node.log).map_or(0, |log| log.len());
+    let before: Vec<u64> = nodes.iter().map(length).collect();
+    (check.run)(arena)?;
+    for (node, from) in nodes.iter().zip(before) {
+        let failed = failing::said_since(node, from, "TRAP: ")?;
+        anyhow::ensure!(failed == 0, "an assertion has failed on node {}", node.id);
+    }
+    Ok(())
 }
 
 fn indented(text: &str) -> String {

@@ -192,7 +192,7 @@ fn is_kept(a: &Arena, plugin: &str, prepared: usize) -> Result<bool> {
     committed?;
     session.run("SELECT pg_copy_logical_replication_slot('suite_late', 'suite_late_read', true, 'test_decoding')")?;
     let kept = session.one(&format!(
-        "SELECT count(*) FROM pg_logical_slot_peek_changes('suite_late_read', NULL, NULL)
+        "SELECT count(*) FROM pg_logical_slot_peek_binary_changes('suite_late_read', NULL, NULL)
          WHERE data LIKE '%prefix: {KEPT_PREFIX},%'"
     ))?;
     session.run("SELECT pg_drop_replication_slot('suite_late'), pg_drop_replication_slot('suite_late_read')")?;

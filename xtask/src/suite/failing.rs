@@ -590,6 +590,8 @@ fn full_and_back(a: &Arena, three: &Server, small: &Path) -> Result<()> {
         Ok((panics > 0 && written >= 60_000).then_some(()))
     })?;
     std::fs::remove_file(&filler)?;
+    // What it has missed, and the first reading of that, may need more than was filled.
+    command("mount", &["-o", "remount,size=50%", &small.display().to_string()])?;
     // It may be giving up just now.
     until("node 3 runs again", BACK_WITHIN, || {
         three.start()?;

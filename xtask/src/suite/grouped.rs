@@ -86,7 +86,7 @@ fn announced_beside(a: &Arena, plugin: &str, rounds: i64) -> Result<i64> {
     // Decoding reads what is durable, which the last commit record need not be.
     a.run(1, "SELECT pg_logical_emit_message(true, 'a check', '')")?;
     let counts = "SELECT pg_copy_logical_replication_slot('suite_groups', 'suite_read', false, 'test_decoding');
-         CREATE TEMP TABLE seen AS SELECT data FROM pg_logical_slot_peek_changes('suite_read', NULL, NULL);
+         CREATE TEMP TABLE seen AS SELECT data FROM pg_logical_slot_peek_binary_changes('suite_read', NULL, NULL);
          SELECT count(*) FILTER (WHERE data LIKE 'message: transactional: 0 prefix: mtm,%'),
                 count(*) FILTER (WHERE data LIKE 'table public.gr_many: UPDATE:%') FROM seen";
     let counts = a.ask(1, counts);

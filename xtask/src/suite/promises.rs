@@ -82,7 +82,7 @@ fn syncpoint_interval(a: &Arena) -> Result<()> {
     }
     a.run(1, "CREATE TABLE prom_log(id int PRIMARY KEY, t text)")?;
     a.run(1, "SELECT pg_create_logical_replication_slot('suite_points', 'test_decoding')")?;
-    let count = "SELECT count(*) FROM pg_logical_slot_peek_changes('suite_points', NULL, NULL) \
+    let count = "SELECT count(*) FROM pg_logical_slot_peek_binary_changes('suite_points', NULL, NULL) \
          WHERE data LIKE '%prefix: mtm-syncpoint%'";
     let result = with_setting(a, "syncpoint_interval = '16kB'", || {
         let (start, before) = (Instant::now(), a.ask(1, count)?.parse::<u64>()?);

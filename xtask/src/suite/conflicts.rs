@@ -34,6 +34,7 @@ checks!("conflicts":
     sum_is_constant_in_every_snapshot,
     cancel_while_committing,
     nobody_loses_against_what_is_committed,
+    while_all_workers_are_busy,
 );
 
 /// Prepares both transactions up to COMMIT, commits them at the same moment.
@@ -597,4 +598,51 @@ fn follows_a_stopped_commit(a: &Arena, before: u32) -> Result<bool> {
         second.run(UPDATE)?;
     }
     Ok(followed)
+}
+
+/// On two nodes the only worker waits for a session whose own transaction waits for the other node's worker.
+fn while_all_workers_are_busy(a: &Arena) -> Result<()> {
+    const WITHIN: Duration = Duration::from_secs(20);
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    // A third node would end most of these circles.
+    let set = [("multimaster.max_workers", "1")];
+    let own = Arena::new(a.cluster.beside("busy", Kind::Multimaster, 2, &set)?);
+    own.run(
+        1,
+        "CREATE TABLE x_busy(id int PRIMARY KEY, v int); INSERT INTO x_busy VALUES (1, 0), (2, 0), (3, 0), (4, 0)",
+    )?;
+    let update = |node: usize, row: usize| -> Result<Session> {
+        let session = own.by_votes(node)?.patience(WITHIN);
+        session.run(&format!("BEGIN; UPDATE x_busy SET v = v + 1 WHERE id = {row}"))?;
+        Ok(session)
+    };
+    let commit = |[one, two]: &[Session; 2]| -> [Result<(), SqlError>; 2] {
+        Arena::both(|| one.run("COMMIT").map(drop), || two.run("COMMIT").map(drop)).into()
+    };
+    let (holders, rivals) = ([update(1, 1)?, update(2, 2)?], [update(2, 1)?, update(1, 2)?]);
+    let commit_holders = || -> Result<_> {
+        let waits = "SELECT count(*) FROM pg_locks WHERE waitstart < now() - interval '50 ms'";
+        until("both workers wait", WITHIN, || {
+            Ok((own.ask(1, waits)? == "1" && own.ask(2, waits)? == "1").then_some(()))
+        })?;
+        let queued = [update(1, 3)?, update(2, 4)?];
+        let (queued, held) = Arena::both(
+            || commit(&queued),
+            || {
+                until("two more wait for them", WITHIN, || {
+                    let known = |node| own.ask(node, "SELECT count(*) FROM mtm.undecided");
+                    Ok((known(1)? == "4" && known(2)? == "4").then_some(()))
+                })
+                .map(|()| commit(&holders))
+            },
+        );
+        Ok(queued.into_iter().chain(held?))
+    };
+    let (first, second) = Arena::both(|| commit(&rivals), commit_holders);
+    let outcomes: Vec<_> = first.into_iter().chain(second?).collect();
+    retryable_losers(&outcomes)?;
+    own.expect("SELECT sum(v) FROM x_busy", &winners(&outcomes).to_string())?;
+    own.cluster.destroy()
 }

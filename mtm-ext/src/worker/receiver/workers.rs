@@ -147,7 +147,7 @@ impl Receiver {
             let idle = |w: &(&usize, &mut Worker)| w.1.ready && w.1.busy.is_none();
             let Some((slot, worker)) = self.workers.iter_mut().find(idle) else {
                 self.start_worker();
-                return;
+                break;
             };
             if worker.ring.push(&task.bytes).is_err() {
                 pgrx::error!("no place in an idle apply worker's ring");

@@ -82,11 +82,12 @@ pub fn let_through(waiter: ProcNo, all: &[Seen]) -> bool {
 }
 
 /// What a process that applies a transaction waits for, when it has passed whom it may. What lies behind a proxy is for
-/// searches for deadlocks.
-pub fn chain(worker: ProcNo) -> lockwait::Chain {
+/// searches for deadlocks. It ends before the processes that are `left_out`, too.
+pub fn chain(worker: ProcNo, left_out: &[ProcNo]) -> lockwait::Chain {
     let all = all();
     let_through(worker, &all);
-    lockwait::chain_without(worker, all.iter().map(|one| one.pid))
+    let left_out = left_out.iter().copied().map(proc::pid_of);
+    lockwait::chain_without(worker, all.iter().map(|one| one.pid).chain(left_out))
 }
 
 /// This process may come to a proxy in a moment. Who waits for a lock can do nothing for himself.

@@ -52,11 +52,28 @@ pub fn look(busy: impl Iterator<Item = (Gid, Instant)>) {
         if !lockwait::is_waiting(worker) {
             continue;
         }
-        let blockers = proxies::chain(worker).procs;
+        let blockers = rivals(worker);
         if !decide_between(&gid, worker, &blockers) && now.since(since) >= CIRCLE_US {
             proc::wake(shmem::header().resolver.load(Ordering::Acquire));
         }
     }
+}
+
+/// Whom a worker waits for, up to other workers: their waits are judged by themselves, and may end without a loss to it.
+fn rivals(worker: proc::ProcNo) -> Vec<proc::ProcNo> {
+    proxies::chain(worker, &workers(|_, _| true)).procs
+}
+
+/// The workers that are busy with such transactions.
+fn workers(is_wanted: fn(&mut shmem::NodeState, &Gid) -> bool) -> Vec<proc::ProcNo> {
+    with_workers(is_wanted).into_iter().map(|(_, worker)| worker).collect()
+}
+
+/// Whether its worker is about to roll it back.
+fn has_lost(state: &mut shmem::NodeState, gid: &Gid) -> bool {
+    use ParticipantState::{Applying, Preparing};
+    !matches!(state.participant(gid), Some(Applying | Preparing(false)))
+        || state.notes.get_mut(gid).is_some_and(|note| note.lost_to.is_some())
 }
 
 /// Ends circles that no server sees whole: here the apply of one transaction waits for another one,
@@ -117,7 +134,7 @@ fn judge_apply(
     since: Instant,
     prepared: &mut BTreeMap<i32, Vec<Gid>>,
 ) {
-    let chain = proxies::chain(worker);
+    let chain = proxies::chain(worker, &workers(has_lost));
     // Those sessions may wait for what this transaction has locked on their nodes. It is the one to go: a
     // statement CONCURRENTLY would leave an invalid index behind.
     let mut steps = chain.procs.iter().filter_map(|blocker| lockwait::AwaitsSteps::since(*blocker));
@@ -158,11 +175,15 @@ fn undecided_at(gid: &Gid) -> Option<Instant> {
 
 /// What apply workers are busy with.
 fn applying() -> Vec<(Gid, proc::ProcNo)> {
+    with_workers(|state, gid| state.participant(gid) == Some(ParticipantState::Applying))
+}
+
+fn with_workers(is_wanted: fn(&mut shmem::NodeState, &Gid) -> bool) -> Vec<(Gid, proc::ProcNo)> {
     shmem::node(|state| {
         let busy =
             |(gid, note): (&Gid, &shmem::Note)| is_with_worker(note).then_some((*gid, note.worker));
         let mut all: Vec<_> = state.notes.iter().filter_map(busy).collect();
-        all.retain(|(gid, _)| state.participant(gid) == Some(ParticipantState::Applying));
+        all.retain(|(gid, _)| is_wanted(state, gid));
         all
     })
 }
@@ -193,15 +214,17 @@ fn refuse_apply(theirs: &Gid, worker: proc::ProcNo, winner: Option<Gid>) {
     });
 }
 
-/// The announced transaction of this process, unless its commit is decided. Then it needs nobody's vote, and other nodes
-/// may build on it before the process has released its locks.
+/// The announced transaction of this process, unless it is decided. Then it needs nobody's vote, and other nodes
+/// may build on its commit before the process has released its locks.
 fn announced(blocker: proc::ProcNo) -> Option<Gid> {
     let at = usize::try_from(blocker).ok()?;
     shmem::node(|state| {
         let backend = state.backends.get(at)?;
         let gid = backend.announced()?;
         let is_decided = matches!(backend.follows, Some(shmem::Follower::Committed(_)))
-            || state.backend_of(&gid).is_some_and(|(_, leader)| leader.commit);
+            || state
+                .backend_of(&gid)
+                .is_some_and(|(_, leader)| leader.commit || leader.outcome.is_some());
         (!is_decided).then_some(gid)
     })
 }
@@ -213,7 +236,7 @@ fn decide_between(theirs: &Gid, worker: proc::ProcNo, blockers: &[proc::ProcNo])
         let Some(ours) = announced(*blocker) else { continue };
         // Some locks are held for a moment only, as that for a new page: it may have been announced
         // after it let go of one.
-        if !proxies::chain(worker).procs.contains(blocker) {
+        if !rivals(worker).contains(blocker) {
             continue;
         }
         let theirs_wins = judge(*theirs, ours) == Verdict::AbortHolder;

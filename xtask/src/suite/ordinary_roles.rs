@@ -48,8 +48,8 @@ fn no_extension_of_one_node(a: &Arena) -> Result<()> {
         return Ok(());
     }
     let refused = a.on(1)?.refused("SET search_path = pg_temp; CREATE EXTENSION isn")?;
-    // Recent minor releases of the server refuse it themselves.
-    ensure!(["0A000", "42939"].contains(&refused.state.as_str()), "{refused}");
+    // Recent minor releases of the server refuse it themselves, or the script does not find its functions.
+    ensure!(["0A000", "42939", "42883"].contains(&refused.state.as_str()), "{refused}");
     a.expect("SELECT count(*) FROM pg_extension WHERE extname = 'isn'", "0")?;
     a.run(
         1,

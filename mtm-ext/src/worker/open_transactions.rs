@@ -85,7 +85,7 @@ pub fn turn() {
         match shmem::node(|state| look(state, &gid, waits)) {
             Turn::Wait => {}
             Turn::End(commit) => end(&gid, commit),
-            Turn::Prepare if can_prepare() => prepare(&gid),
+            Turn::Prepare if can_prepare(gid) => prepare(&gid),
             Turn::Prepare => {}
         }
     }
@@ -93,14 +93,23 @@ pub fn turn() {
 }
 
 /// Whether PREPARE has its places in the table of locks. Without them the transaction stays open for its outcome.
-fn can_prepare() -> bool {
-    xact::await_lock_places(PATIENCE_US, xact::transfer_fast_path_locks)
+fn can_prepare(gid: Gid) -> bool {
+    thread_local! {
+        static SAID_OF: Cell<Option<Gid>> = const { Cell::new(None) };
+    }
+    let has_places = xact::transfer_fast_path_locks();
+    if !has_places && SAID_OF.replace(Some(gid)) != Some(gid) {
+        xact::say_lock_table_is_full();
+    }
+    has_places
 }
 
 /// What this process has open is prepared, what it has committed is durable when this returns.
 pub fn leave_nothing() {
     turn();
     if let Some((gid, _)) = KEPT.get() {
+        // If that does not help, only a restart keeps the promise.
+        xact::await_lock_places(xact::transfer_fast_path_locks);
         prepare(&gid);
     }
     note_durable(true);

@@ -82,7 +82,7 @@ pub fn check_queue(bytes: usize) {
 /// Whether the server takes notifications of so many bytes when this transaction commits; others add none until then.
 /// If not, the log says that they are lost.
 pub fn lock_queue_for(bytes: usize) -> bool {
-    let full = if !super::lock_table::await_lock_places(LOCK_PLACE_US, lock_queue) {
+    let full = if !super::lock_table::await_lock_places(lock_queue) {
         "table of locks"
     } else if queue_usage_with(bytes) >= QUEUE_TAKES {
         "NOTIFY queue"
@@ -115,8 +115,6 @@ fn lock_queue() -> bool {
     is_locked
 }
 
-/// For so many microseconds notifications wait for a place in the table of locks. Who has filled it may wait for them.
-const LOCK_PLACE_US: u64 = 5_000_000;
 /// How full the queue of notifications may be: others add theirs while this transaction is being
 /// decided. What is left are 4 GB; the server warns from here on.
 const QUEUE_FULL: f64 = 0.5;

@@ -7,18 +7,25 @@ use pgrx::pg_sys;
 
 /// How often to try again, in microseconds.
 const AGAIN_US: u64 = 10_000;
+/// For so long at most: who has filled the table may wait for this transaction.
+const PATIENCE_US: u64 = 5_000_000;
 
-/// Tries `take` until it has its places, for so many microseconds at most. Returns whether it has.
-pub fn await_lock_places(patience_us: u64, take: impl Fn() -> bool) -> bool {
-    if take() {
-        return true;
-    }
+/// Says in the log why a transaction waits.
+pub fn say_lock_table_is_full() {
     pgrx::log!(
         "multimaster: a transaction that may not fail waits, since the table of locks is full; \
          you might need to increase max_locks_per_transaction"
     );
+}
+
+/// Tries `take` for a while, until it has its places. Returns whether it has.
+pub fn await_lock_places(take: impl Fn() -> bool) -> bool {
+    if take() {
+        return true;
+    }
+    say_lock_table_is_full();
     let since = proc::now();
-    while proc::now().since(since) < patience_us {
+    while proc::now().since(since) < PATIENCE_US {
         // Not on the latch: what it is set for is the caller's business.
         std::thread::sleep(core::time::Duration::from_micros(AGAIN_US));
         if take() {

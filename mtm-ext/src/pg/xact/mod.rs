@@ -11,7 +11,7 @@ pub use checks::{
     check_left_behind, check_notifications, check_preparable, check_queue, check_serializable,
     do_what_can_fail, drop_notifications_if_full, fire_deferred, has_notifications, lock_queue_for,
 };
-pub use lock_table::{await_lock_places, transfer_fast_path_locks};
+pub use lock_table::{await_lock_places, say_lock_table_is_full, transfer_fast_path_locks};
 pub use locks::{
     exclusively_locked_relations, has_row_lock, holds_advisory_locks, lock_rows_again,
     rewrites_catalogs, row_locked_relations, tables_locked_by, times_row_locked,

@@ -386,7 +386,7 @@ pub(super) unsafe fn scan(
     found: *mut pg_sys::TupleTableSlot,
     compared: &[usize],
 ) -> Match {
-    // SAFETY: the scan ends here; the slot keeps its own pin on the page.
+    // SAFETY: the scan ends here; by then the slot is empty, or has fetched its row itself.
     unsafe {
         let mut dirty = dirty();
         let scan = pg_sys::table_beginscan(rel, &mut dirty, 0, ptr::null_mut());
@@ -397,6 +397,13 @@ pub(super) unsafe fn scan(
             if same(wanted, found, compared) {
                 answer = answer.or(state(&dirty, found));
             }
+        }
+        if matches!(answer, Match::Free) {
+            // The slot points into the scan. The row stays in its place while that has the page pinned.
+            let (mut tid, any) = ((*found).tts_tid, &raw mut pg_sys::SnapshotAnyData);
+            let is_there = pg_sys::table_tuple_fetch_row_version(rel, &mut tid, any, found);
+            assert!(is_there, "a row has gone from a pinned page");
+            pg_sys::slot_getallattrs(found);
         }
         pg_sys::table_endscan(scan);
         answer

@@ -16,6 +16,7 @@ checks!("keyless":
     types_of_extensions,
     numbers_of_labels_and_tables,
     long_values_of_one_size,
+    children_that_a_scan_has_found,
 );
 
 /// Such numbers are passed by value, and unsigned: read from a row they have other bits than from a text.
@@ -236,4 +237,17 @@ fn equal_rows_are_interchangeable(a: &Arena) -> Result<()> {
         Ok(all)
     })?;
     a.expect("SELECT count(*) FROM k_queue", &(400 - taken).to_string())
+}
+
+/// The foreign key looks at the old row when the scan has ended. A new row of the right length gets the scan's memory.
+fn children_that_a_scan_has_found(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE k_parent(id int PRIMARY KEY); CREATE TABLE k_child(up int REFERENCES k_parent, v text);
+         INSERT INTO k_parent VALUES (1), (2); INSERT INTO k_child VALUES (1, 'a')",
+    )?;
+    for length in (100..1500).step_by(50) {
+        a.run(2, &format!("UPDATE k_child SET up = 3 - up, v = repeat('x', {length})"))?;
+    }
+    a.expect("SELECT up, length(v) FROM k_child", "1,1450")
 }

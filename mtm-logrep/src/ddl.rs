@@ -18,7 +18,7 @@
 //! that word.
 //!
 //! Names and texts are a length (u32) and bytes. Version 2 has one more kind, which is
-//! [`crate::names`], and version 3 five others, [`crate::changes`], [`crate::rights`], [`crate::owned`],
+//! [`crate::names`], and version 3 six others, [`crate::changes`], [`crate::dropped`], [`crate::rights`], [`crate::owned`],
 //! [`crate::large_objects`] and [`crate::settings`]; everything else is still written as version 1. What not all nodes know is not
 //! written (`mtm_node::protocol`), so a version above ours is refused.
 
@@ -214,6 +214,9 @@ pub fn peek(bytes: &[u8]) -> Result<(Option<Rows>, bool), DecodeError> {
     }
     if crate::changes::is_changes(bytes) {
         return crate::changes::decode(bytes).map(|_| (None, true));
+    }
+    if crate::dropped::is_dropped(bytes) {
+        return crate::dropped::decode(bytes).map(|_| (None, true));
     }
     if crate::owned::is_owned(bytes) {
         return crate::owned::decode(bytes).map(|_| (None, true));

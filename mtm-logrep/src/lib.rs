@@ -6,6 +6,7 @@ pub mod announcement;
 pub mod assembly;
 pub mod changes;
 pub mod ddl;
+pub mod dropped;
 pub mod early;
 pub mod enums;
 pub mod journal;

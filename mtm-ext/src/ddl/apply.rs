@@ -67,6 +67,8 @@ fn execute_payload(payload: &[u8]) {
             generated_names::apply(payload);
         } else if mtm_logrep::changes::is_changes(payload) {
             changed_objects::apply(payload, skip_statement::has_called());
+        } else if mtm_logrep::dropped::is_dropped(payload) {
+            super::dropped_relations::check(payload);
         } else if mtm_logrep::owned::is_owned(payload) {
             owned_objects::note(payload);
         } else if mtm_logrep::rights::is_rights(payload) {

@@ -42,6 +42,7 @@ mod default_rights;
 mod describe;
 mod domain_checks;
 mod drop_owned;
+mod dropped_relations;
 mod dropped_roles;
 mod effects;
 mod enums;

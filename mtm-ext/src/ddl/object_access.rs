@@ -108,6 +108,7 @@ extern "C-unwind" fn note(
         }
         pg_sys::ObjectAccessType::OAT_DROP if sub == 0 => {
             super::writes_in_rewrites::check(object);
+            super::dropped_relations::announce(object);
             if let Some(table) = table_of_index(object) {
                 touch(table, false);
             }

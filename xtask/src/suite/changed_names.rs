@@ -34,6 +34,8 @@ checks!("changed_names":
     tables_that_take_a_name_meanwhile,
     parts_of_local_tables_stay_local,
     rights_in_a_race,
+    tables_that_are_dropped_on_one_node,
+    relations_of_others_are_dropped,
     large_objects_written_by_an_old_expression,
 );
 
@@ -570,4 +572,50 @@ fn nor_from_an_administrators_maintenance(a: &Arena) -> Result<()> {
     }
     session.run(&format!("DROP TABLE bait; SELECT lo_unlink({object})"))?;
     Ok(())
+}
+
+/// The owner of a schema replaces a table that he may not read, by a name that means another one on the peers. Their answer
+/// must not tell him which keys it has.
+fn tables_that_are_dropped_on_one_node(a: &Arena) -> Result<()> {
+    let (eve, other) = (owner(a, "cn_swap")?, session_of(a, 1, "cn_swap")?);
+    a.run(
+        1,
+        "CREATE SCHEMA cn_decoy AUTHORIZATION cn_swap;
+         CREATE TABLE cn_swap.t(id int PRIMARY KEY); INSERT INTO cn_swap.t VALUES (42)",
+    )?;
+    eve.run("SET search_path = cn_decoy, cn_swap")?;
+    for key in [42, 43] {
+        eve.run(&format!(
+            "BEGIN; DROP TABLE t; CREATE TABLE IF NOT EXISTS cn_swap.t AS SELECT {key} AS id"
+        ))?;
+        other.run("CREATE TABLE cn_decoy.t()")?;
+        let refused = eve.refused("COMMIT")?;
+        ensure!(
+            refused.state == "40001" && refused.message.ends_with("relation cn_swap.t"),
+            "{refused}"
+        );
+        other.run("DROP TABLE cn_decoy.t")?;
+    }
+    a.expect("SELECT id FROM cn_swap.t", "42")?;
+    eve.run("DROP TABLE t; CREATE TABLE cn_swap.t AS SELECT 1 AS id")?;
+    a.expect("SELECT id FROM cn_swap.t", "1")
+}
+
+/// What other nodes are told of that comes between a statement and the rows that it rewrites.
+fn relations_of_others_are_dropped(a: &Arena) -> Result<()> {
+    let eve = owner(a, "cn_drops")?;
+    eve.run(
+        "CREATE TABLE t(id int PRIMARY KEY, up int REFERENCES t, v int);
+         INSERT INTO t VALUES (1, 2, 0), (2, 1, 0); CREATE TABLE c(id int PRIMARY KEY REFERENCES t); INSERT INTO c VALUES (1)",
+    )?;
+    a.run(
+        1,
+        "CREATE MATERIALIZED VIEW cn_drops.m AS SELECT v FROM cn_drops.t; CREATE TABLE cn_drops.s(id serial)",
+    )?;
+    eve.run("BEGIN; SAVEPOINT p; DROP TABLE s; ROLLBACK TO p; UPDATE t SET v = 1; COMMIT")?;
+    eve.run("ALTER TABLE t DROP v CASCADE, ADD r float8 DEFAULT random()")?;
+    a.expect("SELECT count(r) FROM cn_drops.t", "2")?;
+    a.same("SELECT r FROM cn_drops.t ORDER BY id")?;
+    eve.run("DROP SCHEMA cn_drops CASCADE")?;
+    a.expect("SELECT to_regnamespace('cn_drops') IS NULL", "t")
 }

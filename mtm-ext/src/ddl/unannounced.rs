@@ -67,8 +67,15 @@ fn check(captured: &Captured, Effect { access, class, object, column }: Effect) 
         _ => describe::identity(Object { class, oid: object, column: 0 }),
     };
     let Some(identity) = identity else { return };
+    // Other nodes must hear of that: see `dropped_relations`.
+    let drops_anothers = access == ObjectAccessType::OAT_DROP
+        && (class, column) == (pg_sys::RelationRelationId, 0)
+        && !crate::pg::rights::owns(object);
     let stays_here = may_last && is_local()
-        || !is_new && is_here_only(class, object) && matches!(captured, Captured::Temporary(_))
+        || !is_new
+            && !drops_anothers
+            && is_here_only(class, object)
+            && matches!(captured, Captured::Temporary(_))
         || temporary_dependencies::is_temporary(class, object)
         || has_temporary_trigger(class, object);
     if !stays_here {

@@ -25,6 +25,8 @@ pub(super) fn part_begins() {
     if unsafe { pg_sys::ThereAreNoReadyPortals() } {
         return;
     }
+    // SAFETY: that function has not ended its scan of the portals, the only one of this subtransaction.
+    unsafe { pg_sys::AtEOSubXact_HashTables(false, level()) };
     crate::ddl::note_writes_in_rewrites();
     // SAFETY: a subtransaction's resource owner has that of its parent above it.
     keep_for(level() - 1, unsafe {

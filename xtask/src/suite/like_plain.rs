@@ -13,6 +13,7 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 checks!("like_plain":
+    savepoints_beside_a_cursor,
     errors_keep_their_fields,
     errors_in_other_databases,
     failed_schema_changes,
@@ -332,5 +333,16 @@ fn functions_that_fail_in_a_constant(a: &Arena) -> Result<()> {
         ensure!(error.state == state, "{sql}: {error}");
     }
     session.run("DROP TABLE lp_zero, lp_json")?;
+    Ok(())
+}
+
+/// Each makes the extension look for open cursors. The server has room for 100 such looks that are not over.
+fn savepoints_beside_a_cursor(a: &Arena) -> Result<()> {
+    let session = a.on(1)?;
+    session.run("BEGIN; DECLARE c CURSOR FOR SELECT 1; SAVEPOINT s; RELEASE s")?;
+    let said = session.notices();
+    ensure!(said.is_empty(), "{said:?}");
+    session.run(&"SAVEPOINT s;".repeat(200))?;
+    session.run("COMMIT")?;
     Ok(())
 }

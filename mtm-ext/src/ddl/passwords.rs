@@ -29,7 +29,10 @@ pub(super) unsafe fn with_verifier(
             crate::ffi::pg_guard_ffi_boundary(|| check(name, text, kind, forever, true));
         }
         let kind = pg_sys::Password_encryption as pg_sys::PasswordType::Type;
-        (*password).sval = pg_sys::encrypt_password(kind, name, text);
+        // From 18 on it warns of MD5, and the statement will do so again.
+        let quiet: (&[u8], &[u8]) = (b"client_min_messages", b"error");
+        let encrypt = || pg_sys::encrypt_password(kind, name, text);
+        (*password).sval = super::context::with_settings(&[quiet], encrypt);
         Some(copy)
     }
 }

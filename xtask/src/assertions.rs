@@ -61,8 +61,14 @@ fn leave_out_exceptions(backend: &Path) -> Result<()> {
         let file = backend.join(file);
         // Not every version has all of them.
         if file.exists() {
-            let (old, new) = (format!("Assert({condition}"), format!("Assert(true || {condition}"));
-            std::fs::write(&file, std::fs::read_to_string(&file)?.replace(&old, &new))?;
+            let mut text = std::fs::read_to_string(&file)?;
+            for name in ["Assert", "AssertState"] {
+                text = text.replace(
+                    &format!("{name}({condition}"),
+                    &format!("{name}(true || {condition}"),
+                );
+            }
+            std::fs::write(&file, text)?;
         }
     }
     Ok(())

@@ -10,7 +10,14 @@ use core::sync::atomic::Ordering;
 use mtm_logrep::enums;
 use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, NodeTag, Oid};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::ffi::CStr;
+
+thread_local! {
+    /// What the server knows of the types to which this process has added values.
+    static EXTENDED: RefCell<BTreeSet<*mut pg_sys::TypeCacheEntry>> = RefCell::default();
+}
 
 /// A row of `pg_enum`.
 struct Value(pg_sys::HeapTuple);
@@ -146,6 +153,38 @@ unsafe fn added(stmt: *const pg_sys::AlterEnumStmt) {
     let Some(number) = enums::next(first, others, at + 1 == all.len(), is_taken) else { return };
     all[at].renumber(number);
     still_uncommitted(old, number);
+    watch_order(of);
+}
+
+/// The server reads the order of a type's values again only when it meets an unknown number. After a rollback another
+/// value gets this one's, so the process must forget the order.
+fn watch_order(of: Oid) {
+    // SAFETY: the type exists; its entry and the callback live as long as the process.
+    unsafe {
+        let entry = pg_sys::lookup_type_cache(of, 0);
+        if EXTENDED.with_borrow(BTreeSet::is_empty) {
+            let cache = pg_sys::SysCacheIdentifier::ENUMOID as i32;
+            pg_sys::CacheRegisterSyscacheCallback(
+                cache,
+                Some(forget_orders),
+                pg_sys::Datum::null(),
+            );
+        }
+        EXTENDED.with_borrow_mut(|all| all.insert(entry));
+    }
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn forget_orders(_arg: pg_sys::Datum, _cache: i32, _hash: u32) {
+    // SAFETY: the server keeps no pointer to an order while it takes invalidations, and replaces one in the same way.
+    EXTENDED.with_borrow(|all| unsafe {
+        for entry in all {
+            let order = core::mem::take(&mut (**entry).enumData);
+            if !order.is_null() {
+                pg_sys::pfree(order.cast());
+            }
+        }
+    });
 }
 
 /// The server keeps a list of added values that nobody may use before the commit.

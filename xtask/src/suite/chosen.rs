@@ -21,6 +21,7 @@ checks!("chosen":
     indexes_made_on_two_nodes_at_once,
     hash_partitions_by_enum,
     added_enum_values,
+    enum_values_after_a_rollback,
     enums_of_extensions,
     enums_older_than_the_cluster,
 );
@@ -299,4 +300,19 @@ fn enums_older_than_the_cluster(a: &Arena) -> Result<()> {
     let error = a.on(1)?.refused("CREATE TABLE cold_h(c cold_d) PARTITION BY HASH (c)")?;
     ensure!(error.state == "0A000" && error.hint.contains("same values"), "{error}");
     a.run(1, "CREATE TABLE cold_l(c cold) PARTITION BY LIST (c); DROP TABLE cold_l").map(drop)
+}
+
+/// The next value gets the number of the one that was rolled back, and has a place of its own in the order.
+fn enum_values_after_a_rollback(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TYPE c_back AS ENUM ('a', 'b', 'c')")?;
+    a.run(1, "ALTER TYPE c_back ADD VALUE 'm' BEFORE 'b'")?;
+    let session = a.on(1)?;
+    session.run(
+        "BEGIN; ALTER TYPE c_back ADD VALUE 'x' BEFORE 'a'; SELECT 'm'::c_back < 'c'; ROLLBACK",
+    )?;
+    a.run(2, "ALTER TYPE c_back ADD VALUE 'y' BEFORE 'c'")?;
+    let sorted =
+        session.one("SELECT array_agg(v ORDER BY v) FROM unnest(enum_range(NULL::c_back)) v")?;
+    ensure!(sorted == "{a,m,b,y,c}", "{sorted}");
+    Ok(())
 }

@@ -489,7 +489,7 @@ fn alter(relid: pg_sys::Oid, to: &Definition, at: Option<Position>) {
         pg_sys::CommandCounterIncrement();
     }
     if let Some(at) = at.filter(|at| at.called) {
-        native_setval(relid, at);
+        last_value::advance(relid, |_| at);
     }
 }
 

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 
 checks!("shares":
+    currval_after_a_change,
     increment_of_a_used_sequence,
     increment_under_load,
     increment_while_a_node_is_away,
@@ -353,4 +354,16 @@ fn increment_while_a_node_is_away(a: &Arena) -> Result<()> {
     }
     ensure!(values.len() == a.ids().len(), "nodes have one share: {values:?}");
     Ok(())
+}
+
+/// The node puts the sequence back to where it was, and that is no value of this session.
+fn currval_after_a_change(a: &Arena) -> Result<()> {
+    let session = a.on(2)?;
+    session.run("CREATE SEQUENCE sh_current MAXVALUE 100 CYCLE")?;
+    let own = session.one("SELECT nextval('sh_current')")?;
+    a.run(2, "SELECT nextval('sh_current')")?;
+    session.run("ALTER SEQUENCE sh_current CACHE 1")?;
+    let current = session.one("SELECT currval('sh_current')")?;
+    ensure!(current == own, "{current} instead of {own}");
+    a.run(2, "DROP SEQUENCE sh_current").map(drop)
 }

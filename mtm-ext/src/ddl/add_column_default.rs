@@ -1,7 +1,8 @@
 //! The default of ADD COLUMN is made equal on all nodes.
 //!
 //! ADD COLUMN with a default that is computed once and kept beside the table, without touching any
-//! row: every node would compute its own. So the peers get the origin's value afterwards.
+//! row: every node would compute its own. So the peers get the origin's value afterwards, unless
+//! it is a literal of one of the server's types: no look at an expression tells that it comes out the same everywhere.
 
 use super::effects::Effects;
 use super::{capture, captured, context, emit, temporary_dependencies};
@@ -16,7 +17,24 @@ use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
 use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, AlterTableType, NodeTag};
 use pgrx::{PgSqlErrorCode, ereport};
-use std::ffi::c_void;
+
+/// The commands of this kind in an ALTER TABLE.
+///
+/// # Safety
+/// `stmt` is a utility statement.
+unsafe fn commands(
+    stmt: *const pg_sys::Node,
+    kind: AlterTableType::Type,
+) -> Vec<*mut pg_sys::AlterTableCmd> {
+    // SAFETY: the parser made the commands.
+    unsafe {
+        if tag(stmt) != NodeTag::T_AlterTableStmt {
+            return Vec::new();
+        }
+        let all = elements::<pg_sys::AlterTableCmd>((*stmt.cast::<pg_sys::AlterTableStmt>()).cmds);
+        all.into_iter().filter(|one| (**one).subtype == kind).collect()
+    }
+}
 
 /// The columns to which an ALTER TABLE gives a default, before it runs: the server changes the tree. If it adds one of
 /// them, what is computed is not the default that the column has afterwards.
@@ -24,22 +42,33 @@ use std::ffi::c_void;
 /// # Safety
 /// `stmt` is a utility statement.
 pub(super) unsafe fn set_again(stmt: *const pg_sys::Node) -> Vec<Vec<u8>> {
-    // SAFETY: the parser made the commands.
+    // SAFETY: the caller's promise; such a command names its column.
     unsafe {
-        if tag(stmt) != NodeTag::T_AlterTableStmt {
-            return Vec::new();
-        }
-        let commands =
-            elements::<pg_sys::AlterTableCmd>((*stmt.cast::<pg_sys::AlterTableStmt>()).cmds);
-        let sets =
-            commands.into_iter().filter(|one| (**one).subtype == AlterTableType::AT_ColumnDefault);
-        sets.map(|one| bytes((*one).name)).collect()
+        let sets = commands(stmt, AlterTableType::AT_ColumnDefault);
+        sets.into_iter().map(|one| bytes((*one).name)).collect()
+    }
+}
+
+/// Likewise, whether it adds a column whose default is more than a literal.
+///
+/// # Safety
+/// `stmt` is a utility statement.
+pub(super) unsafe fn computes(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise; such a command comes with its column, whose default is among its constraints.
+    unsafe {
+        commands(stmt, AlterTableType::AT_AddColumn).into_iter().any(|command| {
+            let column = (*command).def.cast::<pg_sys::ColumnDef>();
+            elements::<pg_sys::Constraint>((*column).constraints).into_iter().any(|one| {
+                (*one).contype == pg_sys::ConstrType::CONSTR_DEFAULT
+                    && tag((*one).raw_expr) != NodeTag::T_A_Const
+            })
+        })
     }
 }
 
 /// After a statement: sends what was computed for the columns that it has added, where another node could have
 /// computed something else.
-pub(super) fn announce(set_again: &[Vec<u8>], effects: &Effects) {
+pub(super) fn announce(set_again: &[Vec<u8>], computes: bool, effects: &Effects) {
     for (table, number) in effects.new_columns() {
         // SAFETY: cache look-ups of a table that the statement has locked; the name is a copy.
         let (kind, name) = unsafe {
@@ -52,7 +81,8 @@ pub(super) fn announce(set_again: &[Vec<u8>], effects: &Effects) {
         {
             continue;
         }
-        if let Some(computed) = computed_on_each_node(table, number, set_again.contains(&name)) {
+        let is_set_again = set_again.contains(&name);
+        if let Some(computed) = computed_on_each_node(table, number, is_set_again, computes) {
             send(table, number, &name, computed);
         }
     }
@@ -63,11 +93,16 @@ pub(super) fn announce(set_again: &[Vec<u8>], effects: &Effects) {
 enum Computed {
     /// Perhaps with another result.
     Differently,
-    /// With the same, if a user's function does what it says, and does not fail, and nothing is changed meanwhile.
+    /// With the same, if its functions do what they say, and do not fail, and nothing is changed meanwhile.
     Alike,
 }
 
-fn computed_on_each_node(table: pg_sys::Oid, number: i16, is_set_again: bool) -> Option<Computed> {
+fn computed_on_each_node(
+    table: pg_sys::Oid,
+    number: i16,
+    is_set_again: bool,
+    computes: bool,
+) -> Option<Computed> {
     let has_value = has_value(table, number);
     // What is NULL here may be something there. Earlier releases cannot be told.
     if !has_value && !session::writes(Protocol::THIRD) {
@@ -79,14 +114,13 @@ fn computed_on_each_node(table: pg_sys::Oid, number: i16, is_set_again: bool) ->
         let default = pg_sys::build_column_default(relation, i32::from(number));
         let computed = match default {
             _ if is_set_again => Some(Computed::Differently),
-            // It was computed for each row, and these travel.
-            _ if !has_value && pg_sys::contain_volatile_functions(default) => None,
-            _ if pg_sys::contain_mutable_functions(default) => Some(Computed::Differently),
-            _ if calls_users(default, core::ptr::null_mut()) => Some(Computed::Alike),
-            // Its domain may have another default by the time they execute the statement.
-            _ if pg_sys::get_typtype(pg_sys::get_atttype(table, number)) as u8
-                == pg_sys::TYPTYPE_DOMAIN =>
-            {
+            _ if has_value && pg_sys::contain_mutable_functions(default) => {
+                Some(Computed::Differently)
+            }
+            // Its functions may have changed the default, or dropped it.
+            _ if computes => Some(Computed::Alike),
+            // A user's type may have casts, and a default of its own.
+            _ if pg_sys::get_atttype(table, number).to_u32() >= pg_sys::FirstNormalObjectId => {
                 Some(Computed::Alike)
             }
             _ => None,
@@ -94,27 +128,6 @@ fn computed_on_each_node(table: pg_sys::Oid, number: i16, is_set_again: bool) ->
         pg_sys::relation_close(relation, pg_sys::NoLock as i32);
         computed
     }
-}
-
-/// Whether an expression calls a function that is not the server's own. A plain frame within the server's walker.
-unsafe extern "C-unwind" fn calls_users(node: *mut pg_sys::Node, context: *mut c_void) -> bool {
-    // SAFETY: a node of an expression, or null.
-    unsafe {
-        !node.is_null()
-            && (calls_users_itself(node)
-                || compat::expression_tree_walker(node, calls_users, context))
-    }
-}
-
-/// # Safety
-/// A node of an expression.
-#[pgrx::pg_guard]
-unsafe extern "C-unwind" fn calls_users_itself(node: *mut pg_sys::Node) -> bool {
-    unsafe extern "C-unwind" fn is_users(function: pg_sys::Oid, _: *mut c_void) -> bool {
-        function.to_u32() >= pg_sys::FirstNormalObjectId
-    }
-    // SAFETY: the caller's promise.
-    unsafe { pg_sys::check_functions_in_node(node, Some(is_users), core::ptr::null_mut()) }
 }
 
 /// The column's value as an array's text, or none as an empty text; and whether an index has the column.
@@ -193,7 +206,8 @@ pub(crate) fn set(table: pg_sys::Oid, column: &[u8], value: &[u8]) {
         let number = pg_sys::get_attnum(table, column.as_ptr());
         let of = pg_sys::get_atttype(table, number);
         let (own, indexed) = if number > 0 { value_of(table, number) } else { Default::default() };
-        if !value.is_empty() {
+        // Text does not give every value back to the bit, so an equal one stays. Of a missing column the server tells.
+        if !value.is_empty() && own != value {
             // The origin has checked it, with functions of users.
             rows::unchecked(of, || {
                 rights::as_owner_of(table, || {
@@ -204,7 +218,7 @@ pub(crate) fn set(table: pg_sys::Oid, column: &[u8], value: &[u8]) {
                     );
                 });
             });
-        } else if !own.is_empty() {
+        } else if value.is_empty() && !own.is_empty() {
             clear(table, number);
         }
         pg_sys::CommandCounterIncrement();

@@ -26,6 +26,8 @@ pub(super) struct Running {
     pub(super) renamed: Option<(pg_sys::Oid, pg_sys::Oid)>,
     /// Columns to which it gives a default.
     pub(super) defaults: Vec<Vec<u8>>,
+    /// Whether it adds one whose default is more than a literal.
+    pub(super) computes_default: bool,
     /// Tables whose identity columns it copies.
     pub(super) copied: Vec<pg_sys::Oid>,
     /// Local tables that it may make common to all nodes.

@@ -327,6 +327,7 @@ unsafe fn look(
             running.captured = capture::before(pstmt, query, imported);
         }
         running.defaults = super::add_column_default::set_again(stmt);
+        running.computes_default = super::add_column_default::computes(stmt);
         running.copied = sequences::identity_sources(stmt);
         running.known_value = enums::is_known(stmt);
         running.local = super::local_tables::at_stake(stmt);
@@ -488,7 +489,11 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
                     // SAFETY: as above.
                     unsafe { super::hash_partitions::check(stmt, &running.effects) };
                 }
-                super::add_column_default::announce(&running.defaults, &running.effects);
+                super::add_column_default::announce(
+                    &running.defaults,
+                    running.computes_default,
+                    &running.effects,
+                );
             }
         }
         let touched = touched_relations::take();

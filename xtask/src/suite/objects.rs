@@ -2,6 +2,7 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::on_the_side::owner;
 use anyhow::{Result, ensure};
 
 checks!("objects":
@@ -23,6 +24,7 @@ checks!("objects":
     extension_is_kept,
     statements_outside_transactions,
     errors_caught_by_a_script,
+    defaults_that_seem_alike,
 );
 
 fn rows(table: &str) -> String {
@@ -487,4 +489,29 @@ fn errors_caught_by_a_script(a: &Arena) -> Result<()> {
     a.expect("SELECT id, to_regclass('caught_gone') IS NULL FROM caught_kept", "1,t")?;
     a.run(2, "INSERT INTO caught_kept VALUES (2); DROP EXTENSION caught")?;
     Ok(())
+}
+
+/// What the column's default looks like after the statement does not say what was computed.
+fn defaults_that_seem_alike(a: &Arena) -> Result<()> {
+    let (session, port) = (owner(a, "o_seems")?, a.cluster.node(1)?.port);
+    // Anything local moves a node's OIDs on.
+    session.run("CREATE TEMP TABLE x(a serial)")?;
+    session.run(&format!(
+        "CREATE TABLE t(id int PRIMARY KEY); INSERT INTO t VALUES (1);
+         CREATE FUNCTION inlined() RETURNS text LANGUAGE sql AS $$ SELECT nullif(current_setting('port'), '{port}') $$;
+         CREATE FUNCTION goes() RETURNS text STABLE LANGUAGE plpgsql AS $$ BEGIN RETURN ''; END $$;
+         CREATE FUNCTION drops() RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('port') = '{port}' THEN DROP FUNCTION goes CASCADE; END IF; END $$;
+         CREATE FUNCTION port() RETURNS text STABLE LANGUAGE plpgsql AS
+           $$ BEGIN PERFORM drops(); RETURN current_setting('port'); END $$"
+    ))?;
+    for column in [
+        "a text DEFAULT inlined()",
+        "b text DEFAULT goes() || port()",
+        "c oid DEFAULT 't'::regclass",
+    ] {
+        session.run(&format!("ALTER TABLE t ADD {column}"))?;
+    }
+    let number = session.one("SELECT 't'::regclass::oid")?;
+    a.expect("SELECT a, b, c FROM o_seems.t", &format!("~,{port},{number}"))
 }

@@ -34,6 +34,7 @@ const ALWAYS: &[&str] = &[
     "search_path",
     "standard_conforming_strings",
     "TimeZone",
+    "timezone_abbreviations",
     "transform_null_equals",
     "xmlbinary",
     "xmloption",

@@ -3,7 +3,9 @@
 use super::arena::Arena;
 use super::checks;
 use super::on_the_side::owner;
+use crate::wait::until;
 use anyhow::{Result, ensure};
+use std::time::Duration;
 
 checks!("objects":
     added_columns_are_equal_everywhere,
@@ -25,6 +27,7 @@ checks!("objects":
     statements_outside_transactions,
     errors_caught_by_a_script,
     defaults_that_seem_alike,
+    abbreviations_of_the_origin,
 );
 
 fn rows(table: &str) -> String {
@@ -454,7 +457,7 @@ fn statements_outside_transactions(a: &Arena) -> Result<()> {
             a.on(2)?
         };
         session
-            .patience(std::time::Duration::from_secs(300))
+            .patience(Duration::from_secs(300))
             .run(sql)
             .map_err(|error| anyhow::anyhow!("{sql}: {error}"))?;
         a.run(1, "UPDATE o_out SET v = v + 1 WHERE id = 1")?;
@@ -514,4 +517,24 @@ fn defaults_that_seem_alike(a: &Arena) -> Result<()> {
     }
     let number = session.one("SELECT 't'::regclass::oid")?;
     a.expect("SELECT a, b, c FROM o_seems.t", &format!("~,{port},{number}"))
+}
+
+/// Also where the session has not set them itself.
+fn abbreviations_of_the_origin(a: &Arena) -> Result<()> {
+    let session = owner(a, "o_zones")?;
+    let configure = |how: &str, expected: &str| {
+        a.run(1, &format!("ALTER SYSTEM {how}"))?;
+        a.run(1, "SELECT pg_reload_conf()")?;
+        until("the session has the setting", Duration::from_secs(10), || {
+            Ok((session.one("SHOW timezone_abbreviations")? == expected).then_some(()))
+        })
+    };
+    configure("SET timezone_abbreviations = 'Australia'", "Australia")?;
+    let made = session.run(
+        "CREATE TABLE t(id int PRIMARY KEY); INSERT INTO t VALUES (1);
+         ALTER TABLE t ADD at timestamptz DEFAULT '2020-01-01 10:00 EST'",
+    );
+    configure("RESET timezone_abbreviations", "Default")?;
+    made?;
+    a.expect("SELECT at = '2020-01-01 00:00+00' FROM o_zones.t", "t")
 }

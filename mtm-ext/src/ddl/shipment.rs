@@ -207,8 +207,8 @@ unsafe fn alter_table(stmt: *mut pg_sys::AlterTableStmt) -> (Rows, Flags) {
     (rows, flags)
 }
 
-/// Whether the server alone converts the values of a column to its new type: that comes out the
-/// same everywhere, with the same settings. A user's functions and domains may ask for anything.
+/// Whether the server alone converts the values of a column to its new type, whatever is set: that comes
+/// out the same everywhere. A user's functions and domains may ask for anything.
 unsafe fn converts_alike(
     stmt: *const pg_sys::AlterTableStmt,
     command: *const pg_sys::AlterTableCmd,
@@ -224,21 +224,42 @@ unsafe fn converts_alike(
         let new = pg_sys::LookupTypeNameOid(core::ptr::null_mut(), (*def).typeName, true);
         let table = look_up((*stmt).relation);
         if new == pg_sys::InvalidOid || table == pg_sys::InvalidOid {
-            return true;
+            return false;
         }
         let old = pg_sys::get_atttype(table, pg_sys::get_attnum(table, (*command).name));
-        let mut function = pg_sys::InvalidOid;
-        let how = pg_sys::CoercionContext::COERCION_ASSIGNMENT;
-        pg_sys::find_coercion_pathway(new, old, how, &raw mut function);
         // Names of objects and their numbers are not alike on all nodes, nor at all times.
         let is_plain = |of: pg_sys::Oid| {
-            let parts = [of, pg_sys::get_element_type(of)];
             built_in(of)
-                && !parts
-                    .into_iter()
-                    .any(|one| crate::rows::names_an_object(one) || one == pg_sys::ACLITEMOID)
+                && ![of, pg_sys::get_element_type(of)].into_iter().any(crate::rows::has_own_numbers)
         };
-        is_plain(new) && is_plain(old) && built_in(function)
+        is_plain(new) && is_plain(old) && reads_no_setting(old, new)
+    }
+}
+
+/// Whether the cast from one of the server's types to another is its own, and depends on nothing but the value. The
+/// statement's settings travel, but a check can change them between two rows, and only the origin validates it.
+fn reads_no_setting(old: pg_sys::Oid, new: pg_sys::Oid) -> bool {
+    use pg_sys::CoercionPathType::{
+        COERCION_PATH_ARRAYCOERCE, COERCION_PATH_COERCEVIAIO, COERCION_PATH_FUNC,
+    };
+    use pg_sys::{INT2OID, INT4OID, INT8OID, JSONBOID, JSONOID, NUMERICOID, UUIDOID};
+    /// These have one text. The server calls the output of floats and of bytes immutable, too.
+    const WRITTEN_ALIKE: [pg_sys::Oid; 7] =
+        [INT2OID, INT4OID, INT8OID, NUMERICOID, UUIDOID, JSONOID, JSONBOID];
+    let (how, mut function) = (pg_sys::CoercionContext::COERCION_ASSIGNMENT, pg_sys::InvalidOid);
+    // SAFETY: catalog look-ups inside a transaction.
+    unsafe {
+        match pg_sys::find_coercion_pathway(new, old, how, &raw mut function) {
+            COERCION_PATH_FUNC => {
+                function.to_u32() < pg_sys::FirstNormalObjectId
+                    && pg_sys::func_volatile(function) as u8 == pg_sys::PROVOLATILE_IMMUTABLE
+            }
+            COERCION_PATH_ARRAYCOERCE => {
+                reads_no_setting(pg_sys::get_element_type(old), pg_sys::get_element_type(new))
+            }
+            COERCION_PATH_COERCEVIAIO => WRITTEN_ALIKE.contains(&old),
+            _ => true,
+        }
     }
 }
 

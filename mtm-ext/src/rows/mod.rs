@@ -59,4 +59,4 @@ pub use send_plan::{OWN_TABLES, is_bookkeeping};
 pub use store::store;
 pub(crate) use target::may_call;
 pub use types::schema_name;
-pub(crate) use types::{are_identical, names_an_object, text};
+pub(crate) use types::{are_identical, has_own_numbers, text};

@@ -262,6 +262,11 @@ pub(crate) fn names_an_object(typid: Oid) -> bool {
     )
 }
 
+/// Types whose values are made of OIDs, which are each node's own, and shown with names.
+pub(crate) fn has_own_numbers(typid: Oid) -> bool {
+    names_an_object(typid) || typid == pg_sys::ACLITEMOID
+}
+
 /// # Safety
 /// As [`goes_binary`].
 unsafe fn has_send(typid: Oid) -> bool {

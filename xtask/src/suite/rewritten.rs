@@ -2,6 +2,7 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::on_the_side::owner;
 use anyhow::{Result, ensure};
 
 checks!("rewritten":
@@ -13,6 +14,7 @@ checks!("rewritten":
     in_a_transaction_with_changes,
     tables_of_each_node,
     users_casts,
+    settings_that_change_meanwhile,
 );
 
 /// A query for all rows of a table in the order of their first column.
@@ -200,4 +202,26 @@ fn users_casts(a: &Arena) -> Result<()> {
     )?;
     a.run(3, "ALTER TABLE w_cast ALTER v TYPE w_type")?;
     a.same(&rows("w_cast")).map(drop)
+}
+
+/// Only the origin validates the check, between one row and the next.
+fn settings_that_change_meanwhile(a: &Arena) -> Result<()> {
+    let session = owner(a, "w_sets")?;
+    session.run(
+        "CREATE FUNCTION sets(text, text) RETURNS bool RETURN set_config($1, $2, true) IS NOT NULL",
+    )?;
+    for (old, value, new, setting) in [
+        ("timestamptz", "2020-01-01 20:00+00", "text", "'TimeZone', 'Asia/Tokyo'"),
+        ("timestamptz[]", "{2020-01-01 20:00+00}", "date[]", "'TimeZone', 'Asia/Tokyo'"),
+        ("float8", "1.25", "text", "'extra_float_digits', '-15'"),
+        ("bytea", "a", "varchar", "'bytea_output', 'escape'"),
+    ] {
+        session.run(&format!(
+            "CREATE TABLE t(id int PRIMARY KEY, v {old}); INSERT INTO t VALUES (1, '{value}'), (2, '{value}')"
+        ))?;
+        session.run(&format!("ALTER TABLE t ALTER v TYPE {new}, ADD CHECK (sets({setting}))"))?;
+        a.same(&rows("w_sets.t"))?;
+        session.run("DROP TABLE t")?;
+    }
+    Ok(())
 }

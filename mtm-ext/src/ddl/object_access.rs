@@ -140,6 +140,9 @@ extern "C-unwind" fn note(
                 touch(table, false);
             }
         }
+        pg_sys::ObjectAccessType::OAT_POST_CREATE | pg_sys::ObjectAccessType::OAT_DROP => {
+            super::writes_in_rewrites::check_columns(object);
+        }
         _ => {}
     }
 }

@@ -337,6 +337,8 @@ unsafe fn look(
             && pg_sys::command_tag_event_trigger_ok(pg_sys::CreateCommandTag(stmt));
         if matches!(running.captured, Some(Captured::End)) && !running.of_extension {
             running.rewrites = super::writes_in_rewrites::Rewrites::sent();
+        } else if matches!(running.captured, Some(Captured::Nothing)) {
+            running.rewrites = super::writes_in_rewrites::Rewrites::unsent(stmt);
         }
     }
     // SAFETY: the server's argument.

@@ -2,6 +2,8 @@
 //!
 //! The server copies such a row along, or loses it with the old file. Peers get it in any case, and would have it twice,
 //! or alone. So it is refused. A write is known by the lock that it takes, whatever makes it, or else by its plan.
+//!
+//! The same goes for a row that is written before the statement drops or adds a column: peers get it afterwards.
 
 use super::statement_stack;
 use crate::pg::{parse, sqlrun, xact};
@@ -17,8 +19,8 @@ use std::collections::HashSet;
 pub(super) struct Rewrites {
     /// Whether their rewritten rows are sent.
     pub(super) are_sent: bool,
-    /// How often the transaction had opened each table to write: when the statement began if rows are sent, and else
-    /// when its first rewrite did.
+    /// How often the transaction had opened each table to write: when the statement began if rows are sent or columns
+    /// change, and else when its first rewrite did.
     writes_before: Option<Vec<(Oid, i64)>>,
     /// New homes, each with its table.
     homes: Vec<(Oid, Oid)>,
@@ -32,6 +34,26 @@ impl Rewrites {
     /// Of a statement that is about to run, and whose rewritten rows are sent.
     pub(super) fn sent() -> Self {
         Self { are_sent: true, writes_before: Some(writes()), ..Self::default() }
+    }
+
+    /// Of another one that goes to the peers.
+    ///
+    /// # Safety
+    /// A utility statement that is about to run.
+    pub(super) unsafe fn unsent(stmt: *const pg_sys::Node) -> Self {
+        use pg_sys::AlterTableType::{AT_AddColumn, AT_AlterColumnType, AT_DropColumn};
+        // SAFETY: the node is read as what its tag says; the parser made the commands.
+        let changes_columns = unsafe {
+            parse::tag(stmt) == pg_sys::NodeTag::T_AlterTableStmt
+                && parse::elements::<pg_sys::AlterTableCmd>(
+                    (*stmt.cast::<pg_sys::AlterTableStmt>()).cmds,
+                )
+                .into_iter()
+                .any(|one| {
+                    [AT_AddColumn, AT_AlterColumnType, AT_DropColumn].contains(&(*one).subtype)
+                })
+        };
+        Self { writes_before: changes_columns.then(writes), ..Self::default() }
     }
 
     /// The table of this new home, if something else has changed rows of either meanwhile.
@@ -102,24 +124,42 @@ pub(super) fn begins(home: Oid, table: Oid) {
 /// A relation is dropped. If it was the new home of a table, that one's rewrite is over.
 pub(super) fn check(dropped: Oid) {
     if let Some(table) = statement_stack::with_rewrites(|all| all.last()?.disturbed(dropped)) {
-        refuse("rows", table);
+        refuse("rows", table, REWRITTEN);
+    }
+}
+
+/// A relation gets a column, or loses one. Its rows may also be values in other tables.
+pub(super) fn check_columns(relation: Oid) {
+    let written = statement_stack::with_rewrites(|all| {
+        let Some(own) = all.last().filter(|own| own.writes_before.is_some()) else {
+            return Vec::new();
+        };
+        let locked =
+            xact::row_locked_relations().into_iter().filter(|table| own.is_written(*table));
+        locked.chain(own.within.iter().copied()).collect()
+    });
+    for table in written.into_iter().filter(|table| has_replicated_rows(*table)) {
+        // SAFETY: a cache look-up inside a transaction.
+        if crate::rows::types_of_rows(table).contains(&unsafe { pg_sys::get_rel_type_id(relation) })
+        {
+            refuse("rows", table, "its columns are changed");
+        }
     }
 }
 
 /// A table is about to become common to all nodes, because it has no rows. Its new home may have some.
 pub(super) fn check_common(table: Oid) {
     if statement_stack::with_rewrites(|all| all.iter().any(|one| one.local.contains(&table))) {
-        refuse("the label", table);
+        refuse("the label", table, REWRITTEN);
     }
 }
 
-fn refuse(what: &str, table: Oid) -> ! {
+const REWRITTEN: &str = "it is rewritten";
+
+fn refuse(what: &str, table: Oid, when: &str) -> ! {
     report::error(
         PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
-        format!(
-            "cannot change {what} of table \"{}\" while it is rewritten",
-            sqlrun::relation_name(table)
-        ),
+        format!("cannot change {what} of table \"{}\" while {when}", sqlrun::relation_name(table)),
         "A function or an event trigger of this statement does that.",
         "Do it in a statement of its own, before or after the schema change.",
     )

@@ -28,6 +28,8 @@ checks!("unsent_writes":
     into_a_table_that_loses_its_label_in_a_rewrite,
     a_table_that_seemed_temporary,
     a_function_that_differs_from_its_trial,
+    before_columns_are_changed,
+    between_a_new_type_and_its_rewrite,
 );
 
 /// The bound is read twice, and fails only the first time.
@@ -424,4 +426,53 @@ fn a_function_that_differs_from_its_trial(a: &Arena) -> Result<()> {
     }
     session.run("DISCARD TEMP; DROP TABLE t, own")?;
     a.expect("SELECT uw_trial.f(), to_regproc('uw_trial.g')", "1,~")
+}
+
+/// The owner of a table `t`, and of a function `writes` that executes its argument on node 1.
+fn owner_of_writer(a: &Arena, role: &str) -> Result<Session> {
+    let (session, port) = (owner(a, role)?, a.cluster.node(1)?.port);
+    session.run(&format!(
+        "CREATE TABLE t(id int PRIMARY KEY, c int); CREATE TABLE log(id int);
+         CREATE FUNCTION does(statement text) RETURNS void LANGUAGE plpgsql AS
+           $$ BEGIN IF current_setting('port') = '{port}' THEN EXECUTE statement; END IF; END $$;
+         CREATE FUNCTION writes(statement text) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN PERFORM does(statement); RETURN true; END $$"
+    ))?;
+    Ok(session)
+}
+
+/// Nothing is rewritten. Peers would get the row after the statement, and put its value into the new column.
+fn before_columns_are_changed(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner_of_writer(a, "uw_columns")?;
+    let alter = |table: &str| {
+        format!(
+            "ALTER TABLE t DROP c, ADD c int, ALTER id TYPE int
+               USING CASE WHEN writes('INSERT INTO {table} ON CONFLICT DO NOTHING') THEN id END"
+        )
+    };
+    let refused = session.refused(&alter("t VALUES (1, 1)"))?;
+    ensure!(refused.state == "0A000", "{refused}");
+    // Other tables, and this one before and afterwards.
+    let logs = alter("log VALUES (1)");
+    session.run(&format!("INSERT INTO t VALUES (2, 2); {logs}; INSERT INTO t VALUES (3, 3)"))?;
+    a.expect("SELECT id, c FROM uw_columns.t ORDER BY id", "2,~;3,3")
+}
+
+/// The row has the new type already, and the origin alone would convert it once more.
+fn between_a_new_type_and_its_rewrite(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner_of_writer(a, "uw_between")?;
+    session.run(
+        "CREATE DOMAIN d AS int CHECK (writes('INSERT INTO t VALUES (' || VALUE || ', 1) ON CONFLICT DO NOTHING'))",
+    )?;
+    let alter = "ALTER TABLE t ALTER c TYPE float4, ADD CHECK (id >= ('{1}'::d[])[1])";
+    let outcome = session.run(alter);
+    a.same("TABLE uw_between.t")?;
+    ensure!(outcome.as_ref().is_err_and(|error| error.state == "0A000"), "{outcome:?}");
+    Ok(())
 }

@@ -180,7 +180,7 @@ pub(super) fn notice(
 
 /// Takes notice of a change of which the peers hear nothing. What is new cannot be looked at yet, and what is our own is
 /// [`cut`] in a moment: so it is refused at the transaction's end.
-pub(super) fn notice_unannounced(Effect { access, class, object, column }: Effect) {
+pub(super) fn notice_unannounced(Effect { access, class, object, column, .. }: Effect) {
     if access != pg_sys::ObjectAccessType::OAT_DROP || column != 0 {
         note(0, (class, object), What::Unannounced(None));
     } else if unannounced::is_common(class, object) {

@@ -13,6 +13,8 @@ pub(super) struct Effect {
     pub(super) object: Oid,
     /// Of a relation, or 0.
     pub(super) column: i32,
+    /// The base type that an altered column had.
+    pub(super) former_type: Option<Oid>,
 }
 
 /// All that a statement has done, in its order.

@@ -71,6 +71,7 @@ mod passwords;
 mod permission_checks;
 pub mod publications;
 mod redirected_calls;
+mod relabeled_columns;
 mod remote_functions;
 mod replay_timeout;
 mod retry_without_functions;

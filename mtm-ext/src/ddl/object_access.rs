@@ -101,7 +101,12 @@ extern "C-unwind" fn note(
     if changes.contains(&access)
         && !(internal && access == pg_sys::ObjectAccessType::OAT_POST_ALTER)
     {
-        let effect = Effect { access, class, object, column: sub };
+        let alters = access == pg_sys::ObjectAccessType::OAT_POST_ALTER
+            && class == pg_sys::RelationRelationId;
+        // The caches do not show the change yet.
+        let former_type =
+            alters.then(|| super::relabeled_columns::base_type(object, sub)).flatten();
+        let effect = Effect { access, class, object, column: sub, former_type };
         if !internal && unannounced::is_without_statement(class) {
             super::changed_objects::notice_unannounced(effect);
         }

@@ -80,7 +80,7 @@ fn local_objects(captured: &Captured) -> Option<&[(Oid, Oid)]> {
     }
 }
 
-fn check(captured: &Captured, Effect { access, class, object, column }: Effect) {
+fn check(captured: &Captured, Effect { access, class, object, column, .. }: Effect) {
     let Some(local) = local_objects(captured) else { return };
     // The statement may take from them what has made them local.
     let is_local = || belongs_to((class, object), local);

@@ -487,6 +487,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
             }
             capture::after(captured);
             if !stays_here {
+                super::relabeled_columns::check(&running.effects, &running.rewrites);
                 if xact::keeping_locks(|| generated_names::announce(running.made)) {
                     // SAFETY: as above.
                     unsafe { super::hash_partitions::check(stmt, &running.effects) };

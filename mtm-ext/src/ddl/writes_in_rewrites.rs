@@ -56,6 +56,11 @@ impl Rewrites {
         Self { writes_before: changes_columns.then(writes), ..Self::default() }
     }
 
+    /// Whether it has rewritten this table, which has replicated rows.
+    pub(super) fn has(&self, table: Oid) -> bool {
+        self.homes.iter().any(|(_, of)| *of == table)
+    }
+
     /// The table of this new home, if something else has changed rows of either meanwhile.
     fn disturbed(&self, home: Oid) -> Option<Oid> {
         let (_, table) = self.homes.iter().find(|(one, _)| *one == home)?;

@@ -3,6 +3,7 @@
 use super::arena::Arena;
 use super::checks;
 use super::on_the_side::owner;
+use crate::cluster::Kind;
 use anyhow::{Result, ensure};
 
 checks!("rewritten":
@@ -15,6 +16,7 @@ checks!("rewritten":
     tables_of_each_node,
     users_casts,
     settings_that_change_meanwhile,
+    numbers_of_objects_are_not_relabeled,
 );
 
 /// A query for all rows of a table in the order of their first column.
@@ -222,6 +224,39 @@ fn settings_that_change_meanwhile(a: &Arena) -> Result<()> {
         session.run(&format!("ALTER TABLE t ALTER v TYPE {new}, ADD CHECK (sets({setting}))"))?;
         a.same(&rows("w_sets.t"))?;
         session.run("DROP TABLE t")?;
+    }
+    Ok(())
+}
+
+/// The server keeps the bytes, which are each node's own on one side of the change and the same on the other.
+fn numbers_of_objects_are_not_relabeled(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "w_numbers")?;
+    session.run("CREATE TEMP TABLE x(a serial)")?;
+    session.run(
+        "CREATE DOMAIN d AS regclass; CREATE FUNCTION f() RETURNS int RETURN 1;
+         CREATE TABLE t(r regclass, o oid, d d, f regproc, own regclass, nothing regclass);
+         CREATE TABLE child() INHERITS (t); INSERT INTO child VALUES ('t', 't'::regclass, 't', 'f', 'pg_class')",
+    )?;
+    for change in ["r TYPE int4", "o TYPE regclass", "d TYPE oid", "r TYPE regtype USING r::oid"] {
+        let refused = session.refused(&format!("ALTER TABLE t ALTER {change}"))?;
+        ensure!(
+            refused.state == "0A000" && refused.hint.contains("::bigint"),
+            "{change}: {refused}"
+        );
+    }
+    for change in [
+        "d TYPE regclass",
+        "f TYPE regprocedure",
+        "own TYPE oid",
+        "nothing TYPE oid",
+        "r TYPE int4 USING r::bigint",
+        "o TYPE regclass USING o::bigint",
+    ] {
+        session.run(&format!("ALTER TABLE t ALTER {change}"))?;
+        a.same(&rows("w_numbers.t"))?;
     }
     Ok(())
 }

@@ -65,13 +65,17 @@ pub struct Suspicious {
     pub values: Values,
 }
 
-/// The query for the row `x` for which a condition is true.
+/// The digest of the row `x`. Not by a cast to text: the table's owner may have made one.
+const DIGEST: &str = "pg_catalog.md5(pg_catalog.record_out(x.*)::pg_catalog.text)";
+
+/// The query for the digest of the row `x` for which a condition is true.
 pub fn digest_of_row(table: &str, condition: &str) -> String {
-    // Not by a cast to text: the table's owner may have made one.
-    format!(
-        "SELECT pg_catalog.md5(pg_catalog.record_out(x.*)::pg_catalog.text) FROM ONLY {table} x \
-         WHERE {condition} LIMIT 1"
-    )
+    format!("SELECT {DIGEST} FROM ONLY {table} x WHERE {condition} LIMIT 1")
+}
+
+/// The same for the row with a digest, which is given as a literal.
+pub fn row_with_digest(table: &str, digest: &str) -> String {
+    digest_of_row(table, &format!("{DIGEST} OPERATOR(pg_catalog.=) {digest}"))
 }
 
 thread_local! {

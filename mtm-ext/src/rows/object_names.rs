@@ -17,10 +17,10 @@ use super::{nested_types, types};
 use crate::pg::parse::{bytes, c_text};
 use crate::pg::rights::{self, User};
 
-/// Whether a relation has such values. Its rows may differ between nodes without anybody's fault: the number that
-/// is an object's on one node is nothing on another.
+/// Whether a relation has such values, or rights. Its rows may differ between nodes without anybody's fault: the number
+/// that is an object's on one node is nothing on another.
 pub fn names_objects(relation: Oid) -> bool {
-    types_of_rows(relation).into_iter().any(types::names_an_object)
+    types_of_rows(relation).into_iter().any(types::has_own_numbers)
 }
 
 /// The type of a relation's rows, and all within it.

@@ -568,10 +568,6 @@ pub fn forget(state: &mut NodeState, gid: &Gid) {
 /// A row is missing, or in the way: if that happens again and again, `mtm-health` finds out why.
 fn note_suspect(caught: &Caught) {
     let (table, missing) = rows::failed_row();
-    let is_about_row = missing.is_some() || &caught.sqlstate == b"23505";
-    if !is_about_row || sqlrun::in_transaction(|| rows::names_objects(table.into())) {
-        return;
-    }
     match (&caught.sqlstate, missing) {
         (b"40001", Some(row)) => health::suspect(&caught.message, &row),
         (b"23505", _) if table != 0 => {

@@ -9,6 +9,9 @@
 //! A conflict in flight cannot look like that. Nobody can change the row while this node refuses,
 //! so in a lasting difference the others' row stands still; and before this node's own row is
 //! looked at, everything that was prepared here when the others were asked is finished.
+//!
+//! Nodes are asked for nothing but the values of columns. An expression may have another value on each, even if it is
+//! the server's own: that of an index only finds the row that is in the way here.
 
 use crate::api::checking::owner_queries;
 use crate::api::checking::tables::literal;
@@ -22,6 +25,7 @@ use crate::rows::{self, Suspicious};
 use crate::{cluster, durable, machine};
 use mtm_core::{GenNum, NodeId, NodeSet};
 use mtm_generations::StatusInGeneration;
+use pgrx::pg_sys::Oid;
 use std::collections::BTreeSet;
 
 /// Refusals of different transactions for one row before anybody is asked.
@@ -84,9 +88,10 @@ fn leave(suspect: &Suspect, others_have_it: bool, nodes: NodeSet) {
 /// Whether the others have the row and this node does not, or the reverse, and who they are; `None` if
 /// that is not so for good.
 fn differs(suspect: &Suspect) -> Option<(bool, NodeSet)> {
+    let query = question(suspect)?;
     let mut before = None;
     for _ in 0..LOOKS {
-        let seen = compare(suspect)?;
+        let seen = compare(suspect, &query).filter(|_| is_comparable(suspect))?;
         if before.as_ref().is_some_and(|before| *before != seen) {
             return None;
         }
@@ -95,6 +100,44 @@ fn differs(suspect: &Suspect) -> Option<(bool, NodeSet)> {
     }
     let (_, theirs, nodes) = before?;
     Some((!theirs.is_empty(), nodes))
+}
+
+/// Whether the suspect's own query computes the expression of an index.
+fn is_by_expression(suspect: &Suspect) -> bool {
+    suspect.values == Values::OfColumns
+}
+
+/// What all nodes are asked.
+fn question(suspect: &Suspect) -> Option<String> {
+    let (table, query) = (suspect.table.as_str(), suspect.query.as_str());
+    if !is_by_expression(suspect) {
+        return Some(query.to_owned());
+    }
+    let found = ask(shmem::header().me()?, table, query, suspect.values).ok()?;
+    (!found.is_empty()).then(|| rows::row_with_digest(table, &literal(digest(&found))))
+}
+
+/// The digest in an answer.
+fn digest(answer: &str) -> &str {
+    answer.split_whitespace().next().unwrap_or_default()
+}
+
+/// Whether equal rows look the same on all nodes, as the table is now. The digest has virtual columns, too.
+fn is_comparable(suspect: &Suspect) -> bool {
+    const TABLE: &str = "SELECT t::pg_catalog.oid, EXISTS (SELECT FROM pg_catalog.pg_attribute \
+        WHERE attrelid OPERATOR(pg_catalog.=) t::pg_catalog.oid AND attgenerated OPERATOR(pg_catalog.=) 'v') \
+        FROM pg_catalog.to_regclass($1) t";
+    sqlrun::in_transaction(|| {
+        let found = Spi::connect(|client| {
+            let name = SqlText::from(suspect.table.as_str().to_owned());
+            let rows = client.select(TABLE, Some(1), &[name.into()]);
+            let row = rows.ok()?.next()?;
+            Some((row.get::<Oid>(1).ok()??, row.get::<bool>(2).ok()??))
+        });
+        found.is_some_and(|(table, has_virtual)| {
+            !(rows::names_objects(table) || has_virtual && is_by_expression(suspect))
+        })
+    })
 }
 
 fn pause(us: u64) {
@@ -106,9 +149,10 @@ fn pause(us: u64) {
 }
 
 /// One look. What all others have, if they agree with each other and not with this node.
-fn compare(suspect: &Suspect) -> Option<(GenNum, String, NodeSet)> {
+fn compare(suspect: &Suspect, query: &str) -> Option<(GenNum, String, NodeSet)> {
+    let table = suspect.table.as_str();
     let (num, others) = others()?;
-    let theirs = ask_all(others, suspect)?;
+    let theirs = ask_all(others, table, query)?;
     let prepared = prepared_here();
     let start = proc::now();
     while !prepared.is_disjoint(&prepared_here()) {
@@ -117,8 +161,8 @@ fn compare(suspect: &Suspect) -> Option<(GenNum, String, NodeSet)> {
         }
         pause(20_000);
     }
-    let mine = ask(shmem::header().me()?, suspect).ok()?;
-    let again = ask_all(others, suspect)?;
+    let mine = ask(shmem::header().me()?, table, query, Values::Ours).ok()?;
+    let again = ask_all(others, table, query)?;
     let stable = theirs == again && self::others() == Some((num, others));
     (stable && mine != theirs && (mine.is_empty() || theirs.is_empty()))
         .then_some((num, theirs, others))
@@ -138,22 +182,22 @@ fn others() -> Option<(GenNum, NodeSet)> {
 }
 
 /// What all these nodes answer, if they agree.
-fn ask_all(nodes: NodeSet, suspect: &Suspect) -> Option<String> {
-    let mut answers = nodes.iter().map(|node| ask(node, suspect).ok());
+fn ask_all(nodes: NodeSet, table: &str, query: &str) -> Option<String> {
+    let mut answers = nodes.iter().map(|node| ask(node, table, query, Values::Ours).ok());
     let first = answers.next()??;
     answers.all(|answer| answer.as_ref() == Some(&first)).then_some(first)
 }
 
 /// Asks a node, also this one, in a session that ends when it takes too long. One that cannot answer with the
 /// rights of the table's owner refuses.
-fn ask(node: NodeId, suspect: &Suspect) -> Result<String, ConnError> {
+fn ask(node: NodeId, table: &str, query: &str, values: Values) -> Result<String, ConnError> {
     let extra = [
         ("application_name", cluster::ADMIN),
         ("client_encoding", "UTF8"),
         ("options", "-c statement_timeout=5s"),
     ];
     let mut conn = Conn::connect(&shmem::conninfo(node), &extra, 5)?;
-    let query = owner_queries::rows(suspect.table.as_str(), suspect.query.as_str(), suspect.values);
+    let query = owner_queries::rows(table, query, values);
     let rows = conn.query(&query, &[])?;
     Ok(rows.into_iter().flatten().flatten().next().unwrap_or_default())
 }
@@ -198,7 +242,7 @@ pub fn duplicate(table: u32, detail: &str) -> Option<Suspicious> {
 /// For the table and the detail of an error: the table's name, the key's value as the detail has
 /// it, what stands before the value, and whether it has expressions. An index on `(b)` is not the one on `(a)`
 /// whose value happens to say `(b)=(`: the first place counts. Not one that calls functions or operators of
-/// users, or has values of their types or names of objects, which could give another answer on each node: rows that are in its way there do not differ.
+/// users, or has values of their types: the question is to run nothing of theirs.
 ///
 /// Another table may have the name by the time of the question. So expressions are computed only for the same owner, and
 /// none that selects a field: for a column of another type that would be the call of any function.
@@ -220,8 +264,5 @@ const UNIQUE_KEY: &str = "SELECT i.indrelid::pg_catalog.regclass::text, \
             WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = i.indexrelid \
             AND d.refclassid IN ('pg_catalog.pg_proc'::pg_catalog.regclass, \
                 'pg_catalog.pg_operator'::pg_catalog.regclass, 'pg_catalog.pg_type'::pg_catalog.regclass)) \
-        AND NOT EXISTS (SELECT FROM pg_catalog.regexp_matches(pg_catalog.concat(i.indexprs, i.indpred), \
-                ':(?:consttype|resulttype) ([0-9]+)', 'g') m(found) \
-            JOIN pg_catalog.pg_type t ON t.oid = m.found[1]::pg_catalog.oid WHERE t.typname ~ '^_?reg') \
         AND pg_catalog.strpos($2, k.columns) > 0 \
     ORDER BY pg_catalog.strpos($2, k.columns) LIMIT 1";

@@ -4,6 +4,7 @@
 use super::arena::{Arena, flat, is_retryable};
 use super::checks;
 use super::failing::{admin, all_are_online, stays_out};
+use super::on_the_side::owner;
 use super::settings::Trio;
 use crate::cluster::Kind;
 use crate::server::{DATABASE, Server};
@@ -24,6 +25,7 @@ checks!("owners":
     new_clusters,
     keys_without_an_operator_of_the_server,
     only_replicated_tables_are_asked,
+    expressions_that_differ_between_nodes,
 );
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -391,4 +393,40 @@ fn only_replicated_tables_are_asked(a: &Arena) -> Result<()> {
     a.run(1, "DROP SCHEMA own_q CASCADE")?;
     ensure!(states == ["", "42P01", "42P01", "42P01"], "{states:?}");
     Ok(())
+}
+
+/// Node 3 refuses each of these statements as a duplicate, for longer than it would need to leave.
+fn three_refuses_and_stays(a: &Arena, session: &Session, statements: &[String]) -> Result<()> {
+    let refuses = || {
+        for statement in statements.iter().cycle().take(40) {
+            let refused = session.refused(&format!("SELECT pg_sleep(0.1); {statement}"))?;
+            ensure!(refused.state == "23505", "{refused}");
+        }
+        Ok(())
+    };
+    let refused = refuses();
+    let status = flat(&admin(a, 3)?.run("SELECT status, reason FROM mtm.status()")?);
+    ensure!(status.starts_with("online"), "node 3 is {status}");
+    refused
+}
+
+/// The hash of a right is made of the numbers of roles. All nodes have the row that is in the way on one.
+fn expressions_that_differ_between_nodes(a: &Arena) -> Result<()> {
+    const RIGHT: &str = "'own_hash=r/own_hash'::aclitem";
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    // Anything local moves a node's OIDs on.
+    a.run(3, "SELECT lo_unlink(lo_create(0)); CREATE TEMP TABLE x(a serial, b serial, c text)")?;
+    let session = owner(a, "own_hash")?;
+    session.run(&format!(
+        "CREATE TABLE stored(n int, a aclitem); CREATE UNIQUE INDEX ON stored((coalesce(n, hash_aclitem(a))));
+         CREATE TABLE constant(n int); CREATE UNIQUE INDEX ON constant((coalesce(n, hash_aclitem({RIGHT}))));
+         INSERT INTO stored VALUES (NULL, {RIGHT}); INSERT INTO constant VALUES (NULL)"
+    ))?;
+    let hash = a.ask(3, &format!("SELECT hash_aclitem({RIGHT})"))?;
+    let inserts =
+        ["stored", "constant"].map(|table| format!("INSERT INTO {table} VALUES ({hash})"));
+    three_refuses_and_stays(a, &session, &inserts)?;
+    Ok(session.run("DROP TABLE stored, constant").map(drop)?)
 }

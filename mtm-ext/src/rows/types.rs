@@ -5,7 +5,7 @@
 //! put OIDs of contained types among the bytes: such a value travels in binary only when all of
 //! these are built in, because users' types have other OIDs on other nodes. Text is always right.
 
-use core::ffi::CStr;
+use core::ffi::{CStr, c_int};
 
 use mtm_logrep::row::ColumnType;
 use pgrx::pg_sys::{self, Oid};
@@ -223,7 +223,33 @@ pub(crate) unsafe fn text<'a>(typid: Oid, value: pg_sys::Datum) -> &'a CStr {
     }
 }
 
-/// What `read` makes of the texts of some values. Nothing else is left of them: tables have many rows.
+/// While this exists, values that differ have different texts, whatever the database's owner has set. With the settings of
+/// before: to set them as a session does would take longer than to write a value.
+struct Exact([(*mut c_int, c_int); 3]);
+
+impl Exact {
+    fn begin() -> Self {
+        let wanted = [
+            (&raw mut pg_sys::extra_float_digits, 1),
+            // The others name a zone, which may have had two offsets under one name.
+            (&raw mut pg_sys::DateStyle, pg_sys::USE_ISO_DATES.cast_signed()),
+            (&raw mut pg_sys::IntervalStyle, pg_sys::INTSTYLE_POSTGRES.cast_signed()),
+        ];
+        // SAFETY: variables of this process; only output functions run until they are put back, also after an ERROR.
+        Self(wanted.map(|(setting, value)| (setting, unsafe { setting.replace(value) })))
+    }
+}
+
+impl Drop for Exact {
+    fn drop(&mut self) {
+        for (setting, before) in self.0 {
+            // SAFETY: as in `begin`.
+            unsafe { setting.write(before) };
+        }
+    }
+}
+
+/// What `read` makes of the [`Exact`] texts of some values. Nothing else is left of them: tables have many rows.
 ///
 /// # Safety
 /// They are of this type.
@@ -232,6 +258,7 @@ pub(super) unsafe fn with_texts<const N: usize, R>(
     values: [pg_sys::Datum; N],
     read: impl FnOnce([&CStr; N]) -> R,
 ) -> R {
+    let _exact = Exact::begin();
     // SAFETY: an ERROR removes the new context with the one above it.
     unsafe {
         let own =

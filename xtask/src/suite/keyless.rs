@@ -2,6 +2,9 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::failing::all_are_online;
+use super::on_the_side::owner;
+use crate::server::DATABASE;
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 
@@ -17,6 +20,7 @@ checks!("keyless":
     numbers_of_labels_and_tables,
     long_values_of_one_size,
     children_that_a_scan_has_found,
+    whatever_the_database_has_set,
 );
 
 /// Such numbers are passed by value, and unsigned: read from a row they have other bits than from a text.
@@ -250,4 +254,33 @@ fn children_that_a_scan_has_found(a: &Arena) -> Result<()> {
         a.run(2, &format!("UPDATE k_child SET up = 3 - up, v = repeat('x', {length})"))?;
     }
     a.expect("SELECT up, length(v) FROM k_child", "1,1450")
+}
+
+/// Workers have the settings of the database, under which different values may have the same text.
+fn whatever_the_database_has_set(a: &Arena) -> Result<()> {
+    let session = owner(a, "k_sets")?;
+    session.run(
+        "CREATE TABLE f(v float8[]); INSERT INTO f VALUES ('{1.1}'), ('{1.2}'), ('{1.3}');
+         CREATE TABLE t(v timestamptz[]); INSERT INTO t VALUES ('{2014-10-25 21:30+00}'), ('{2014-10-25 22:30+00}')",
+    )?;
+    let configure = |changes: &[&str]| -> Result<()> {
+        a.run(1, &format!("ALTER DATABASE {DATABASE} OWNER TO k_sets"))?;
+        for change in changes {
+            session.run(&format!("ALTER DATABASE {DATABASE} {change}"))?;
+        }
+        a.run(1, &format!("ALTER DATABASE {DATABASE} OWNER TO {DATABASE}"))?;
+        a.cluster.node(2)?.stop()?;
+        a.cluster.node(2)?.start()?;
+        all_are_online(a)
+    };
+    configure(&[
+        "SET extra_float_digits = -15",
+        "SET DateStyle = SQL",
+        "SET TimeZone = 'Europe/Moscow'",
+    ])?;
+    let deleted = session
+        .run("DELETE FROM f WHERE v > '{1.1}'; DELETE FROM t WHERE v = '{2014-10-25 22:30+00}'");
+    configure(&["RESET extra_float_digits", "RESET DateStyle", "RESET TimeZone"])?;
+    deleted?;
+    a.expect("SELECT f.v, t.v = '{2014-10-25 21:30+00}' FROM k_sets.f, k_sets.t", "{1.1},t")
 }

@@ -577,7 +577,11 @@ impl Applier {
                     let settings = self.act_for(rel, calls);
                     let target = &self.targets[&self.described[table as usize]];
                     let mut open = Open::new(rel, target, checked);
-                    open.settings = settings;
+                    // It has computed what is constant in indexes, and the row is to be read under our settings.
+                    open.settings = settings.map(|before| {
+                        before.restore();
+                        Settings::keep()
+                    });
                     if self.is_committed {
                         open.tolerate();
                     }

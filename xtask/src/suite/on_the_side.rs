@@ -39,6 +39,7 @@ checks!("on_the_side":
     no_policy_is_passed_without_functions,
     no_domain_is_passed_without_checks,
     no_local_row_is_rewritten_without_functions,
+    no_setting_is_left_by_a_constant,
 );
 
 const SOON: Duration = Duration::from_secs(30);
@@ -696,4 +697,18 @@ fn no_local_row_is_rewritten_without_functions(a: &Arena) -> Result<()> {
     a.run(1, "DROP TABLE ots_own.t")?;
     ensure!(kept == "x", "{kept}");
     Ok(())
+}
+
+/// It is computed when the table is opened, before the values of the first row are read.
+fn no_setting_is_left_by_a_constant(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_opens")?;
+    executes_on_three(a, &session, "ots_opens")?;
+    session.run(
+        "CREATE DOMAIN d AS text; CREATE TABLE t(id int PRIMARY KEY, v d[]);
+         CREATE INDEX ON t((id::text || on_three('SET array_nulls = off')))",
+    )?;
+    session.run("INSERT INTO t VALUES (1, '{NULL}')")?;
+    let same = a.expect("SELECT v[1] IS NULL FROM ots_opens.t", "t");
+    session.run("DROP TABLE t")?;
+    same
 }

@@ -101,6 +101,7 @@ unsafe extern "C-unwind" fn hook(
     unsafe {
         if !begins && is_shared() {
             call_ends(function);
+            function_rights::note_end(event == FmgrHookEventType::FHET_ABORT);
         }
         if begins && is_shared() {
             may_begin(function);

@@ -68,9 +68,9 @@ pub struct Suspicious {
 /// The digest of the row `x`. Not by a cast to text: the table's owner may have made one.
 const DIGEST: &str = "pg_catalog.md5(pg_catalog.record_out(x.*)::pg_catalog.text)";
 
-/// The query for the digest of the row `x` for which a condition is true.
+/// The query for the digest and the version of the row `x` for which a condition is true.
 pub fn digest_of_row(table: &str, condition: &str) -> String {
-    format!("SELECT {DIGEST} FROM ONLY {table} x WHERE {condition} LIMIT 1")
+    format!("SELECT {DIGEST}, x.xmin FROM ONLY {table} x WHERE {condition} LIMIT 1")
 }
 
 /// The same for the row with a digest, which is given as a literal.

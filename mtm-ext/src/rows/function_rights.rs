@@ -67,6 +67,8 @@ thread_local! {
     static PASSES: Cell<bool> = const { Cell::new(false) };
     /// Tables for which one has really been called, that may answer differently on each node.
     static HAVE_CALLED: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
+    /// Whether the last call of one for this row has ended with an ERROR.
+    static HAS_RAISED: Cell<bool> = const { Cell::new(false) };
     /// Whether functions were to be called that this process leaves to others.
     static LEFT: Cell<bool> = const { Cell::new(false) };
 }
@@ -155,6 +157,17 @@ pub(crate) fn calls_ended() {
     CALLS.set(false);
     TABLE.set(pg_sys::InvalidOid);
     PASSES.set(false);
+    HAS_RAISED.set(false);
+}
+
+/// The call of a user's function ends, perhaps with an ERROR.
+pub(crate) fn note_end(raises: bool) {
+    HAS_RAISED.set(raises);
+}
+
+/// After an ERROR while a row was applied: whether it has come out of such a call, and so says what its author likes.
+pub(crate) fn has_raised() -> bool {
+    HAS_RAISED.get()
 }
 
 /// Runs `work`, in which functions of users may be called.

@@ -7,17 +7,18 @@
 //! ours that would stay on this node, and with a superuser as the owner it could be anything.
 //!
 //! An index with a predicate is no way to the rows: if that calls a function of a user's, which may have had another
-//! answer when a row came, the server takes the index for complete although the row is not in it.
+//! answer when a row came, the server takes the index for complete although the row is not in it. And what
+//! such a function sets while a question is read or planned is taken back before that runs: it would change the answer.
 
 use super::query_as_user;
 use super::shared_caches::{self, Turn};
 use crate::ddl::watched::{self, Repair};
 use crate::pg::bgworker::{Fixed, fix_settings};
-use crate::pg::catalog;
 use crate::pg::compat::Checked;
 use crate::pg::parse::{self, elements};
 use crate::pg::rights::{self, User};
 use crate::pg::shmem::health::Values;
+use crate::pg::{catalog, next_hook};
 use crate::report;
 use core::cell::Cell;
 use core::ffi::{CStr, c_char, c_int};
@@ -43,19 +44,44 @@ const SETTINGS: [(&CStr, &CStr); 11] = [
 const OF_NAMES: usize = 2;
 
 static mut PREVIOUS: pg_sys::get_relation_info_hook_type = None;
+static mut PREVIOUS_PLANNER: pg_sys::planner_hook_type = None;
 
 thread_local! {
     /// Whether this process answers such a question.
     static READS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Installs the hook.
+/// Installs the hooks.
 pub fn init() {
     // SAFETY: at library load nothing runs beside us.
     unsafe {
         PREVIOUS = pg_sys::get_relation_info_hook;
         pg_sys::get_relation_info_hook = Some(relation_info);
+        PREVIOUS_PLANNER = pg_sys::planner_hook;
+        pg_sys::planner_hook = Some(planner);
     }
+}
+
+/// A plain frame: errors pass through it as they are.
+unsafe extern "C-unwind" fn planner(
+    query: *mut pg_sys::Query,
+    text: *const c_char,
+    options: c_int,
+    params: pg_sys::ParamListInfo,
+) -> *mut pg_sys::PlannedStmt {
+    // SAFETY: the server's arguments.
+    let plan = || unsafe { next_hook::plan(PREVIOUS_PLANNER, query, text, options, params) };
+    if READS.get() { keeping_settings(plan) } else { plan() }
+}
+
+/// Runs `work`, and takes back what it has set.
+fn keeping_settings<R>(work: impl FnOnce() -> R) -> R {
+    // SAFETY: the level is ended below, or by the abort of the transaction.
+    let level = unsafe { pg_sys::NewGUCNestLevel() };
+    let result = work();
+    // SAFETY: the level from above.
+    unsafe { pg_sys::AtEOXact_GUC(false, level) };
+    result
 }
 
 /// A plain frame: errors pass through it as they are.
@@ -249,14 +275,12 @@ pub(super) fn with_settings<R>(work: impl FnOnce() -> R) -> R {
 }
 
 fn with<R>(settings: &[(&CStr, &CStr)], work: impl FnOnce() -> R) -> R {
-    // SAFETY: the level is ended below, or by the abort of the transaction.
-    let level = unsafe { pg_sys::NewGUCNestLevel() };
-    for (name, value) in settings {
-        set(name, value, pg_sys::GucContext::PGC_USERSET);
-    }
-    let result = work();
-    // SAFETY: the level from above.
-    unsafe { pg_sys::AtEOXact_GUC(false, level) };
+    let result = keeping_settings(|| {
+        for (name, value) in settings {
+            set(name, value, pg_sys::GucContext::PGC_USERSET);
+        }
+        work()
+    });
     if !crate::pg::xact::is_applying() && rights::acting_for().is_none() {
         // The session's own queries would not find an index whose expression is of the other kind.
         shared_caches::between_statements();
@@ -321,7 +345,7 @@ pub(super) unsafe fn plan(question: Question<'_>, asker: User, options: u32) -> 
     };
     let plan = match values {
         Values::Ours => rights::acting_as(asker, prepare),
-        Values::OfColumns => prepare(),
+        Values::OfColumns => keeping_settings(prepare),
     };
     // SAFETY: the plan has just been prepared.
     unsafe {

@@ -570,7 +570,7 @@ fn note_suspect(caught: &Caught) {
     let (table, missing) = rows::failed_row();
     match (&caught.sqlstate, missing) {
         (b"40001", Some(row)) => health::suspect(&caught.message, &row),
-        (b"23505", _) if table != 0 => {
+        (b"23505", _) if table != 0 && !function_rights::has_raised() => {
             if let Some(row) = divergence::duplicate(table, &caught.detail) {
                 let text = format!("{}: {}", caught.message, caught.detail);
                 health::suspect(&text, &row);

@@ -8,7 +8,8 @@
 //!
 //! A conflict in flight cannot look like that. Nobody can change the row while this node refuses,
 //! so in a lasting difference the others' row stands still; and before this node's own row is
-//! looked at, everything that was prepared here when the others were asked is finished.
+//! looked at, everything that was prepared here when the others were asked is finished. Nor can a row
+//! be deleted and inserted in step with the looks: who has it must have the same version each time.
 //!
 //! Nodes are asked for nothing but the values of columns. An expression may have another value on each, even if it is
 //! the server's own: that of an index only finds the row that is in the way here.
@@ -98,8 +99,7 @@ fn differs(suspect: &Suspect) -> Option<(bool, NodeSet)> {
         before = Some(seen);
         pause(BETWEEN_US);
     }
-    let (_, theirs, nodes) = before?;
-    Some((!theirs.is_empty(), nodes))
+    before.map(|seen| (seen.mine.is_empty(), seen.others))
 }
 
 /// Whether the suspect's own query computes the expression of an index.
@@ -148,8 +148,17 @@ fn pause(us: u64) {
     }
 }
 
-/// One look. What all others have, if they agree with each other and not with this node.
-fn compare(suspect: &Suspect, query: &str) -> Option<(GenNum, String, NodeSet)> {
+/// What the nodes answer at one look: the digest and the version of the row, or nothing.
+#[derive(PartialEq, Eq)]
+struct Seen {
+    num: GenNum,
+    others: NodeSet,
+    theirs: Vec<String>,
+    mine: String,
+}
+
+/// One look, if the others agree with each other and not with this node.
+fn compare(suspect: &Suspect, query: &str) -> Option<Seen> {
     let table = suspect.table.as_str();
     let (num, others) = others()?;
     let theirs = ask_all(others, table, query)?;
@@ -164,8 +173,8 @@ fn compare(suspect: &Suspect, query: &str) -> Option<(GenNum, String, NodeSet)> 
     let mine = ask(shmem::header().me()?, table, query, Values::Ours).ok()?;
     let again = ask_all(others, table, query)?;
     let stable = theirs == again && self::others() == Some((num, others));
-    (stable && mine != theirs && (mine.is_empty() || theirs.is_empty()))
-        .then_some((num, theirs, others))
+    let differs = theirs.iter().all(|answer| answer.is_empty() != mine.is_empty());
+    (stable && differs).then_some(Seen { num, others, theirs, mine })
 }
 
 /// The other members, if this node and all of them work, and are enough to judge.
@@ -182,10 +191,11 @@ fn others() -> Option<(GenNum, NodeSet)> {
 }
 
 /// What all these nodes answer, if they agree.
-fn ask_all(nodes: NodeSet, table: &str, query: &str) -> Option<String> {
-    let mut answers = nodes.iter().map(|node| ask(node, table, query, Values::Ours).ok());
-    let first = answers.next()??;
-    answers.all(|answer| answer.as_ref() == Some(&first)).then_some(first)
+fn ask_all(nodes: NodeSet, table: &str, query: &str) -> Option<Vec<String>> {
+    let answers = nodes.iter().map(|node| ask(node, table, query, Values::Ours).ok());
+    let answers: Vec<String> = answers.collect::<Option<_>>()?;
+    let first = digest(answers.first()?);
+    answers.iter().all(|answer| digest(answer) == first).then_some(answers)
 }
 
 /// Asks a node, also this one, in a session that ends when it takes too long. One that cannot answer with the

@@ -26,6 +26,8 @@ checks!("owners":
     keys_without_an_operator_of_the_server,
     only_replicated_tables_are_asked,
     expressions_that_differ_between_nodes,
+    no_answer_is_falsified,
+    made_up_duplicates,
 );
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -429,4 +431,51 @@ fn expressions_that_differ_between_nodes(a: &Arena) -> Result<()> {
         ["stored", "constant"].map(|table| format!("INSERT INTO {table} VALUES ({hash})"));
     three_refuses_and_stays(a, &session, &inserts)?;
     Ok(session.run("DROP TABLE stored, constant").map(drop)?)
+}
+
+/// The owner of a table `t`. Where a query on it is planned on node 3, values are written otherwise from then on.
+fn owner_who_sets(a: &Arena, role: &str) -> Result<Session> {
+    let (session, port) = (owner(a, role)?, a.cluster.node(3)?.port);
+    session.run(&format!(
+        "CREATE FUNCTION sets() RETURNS bool IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('port') = '{port}' THEN
+             PERFORM set_config('bytea_output', 'escape', false), set_config('extra_float_digits', '-15', false);
+           END IF; RETURN true; END $$;
+         CREATE TABLE t(id int PRIMARY KEY, k bytea UNIQUE, v float8); CREATE INDEX ON t(id) WHERE sets();
+         INSERT INTO t VALUES (1, 'a', 1.25)"
+    ))?;
+    Ok(session)
+}
+
+/// Neither is a difference made up, nor is one hidden.
+fn no_answer_is_falsified(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner_who_sets(a, "own_sets")?;
+    let compare = || a.ask(1, "SELECT problem FROM mtm.compare('own_sets.t')");
+    let equal = compare()?;
+    session.run("UPDATE t SET v = 1")?;
+    admin(a, 3)?.run("UPDATE own_sets.t SET v = 1.25")?;
+    let unequal = compare()?;
+    session.run("DROP TABLE t")?;
+    ensure!(equal.is_empty() && unequal == "differs on node 3 in v", "{equal:?}, then {unequal:?}");
+    Ok(())
+}
+
+/// A function raises what the server would, for a row that all nodes have.
+fn made_up_duplicates(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (session, port) = (owner_who_sets(a, "own_raises")?, a.cluster.node(3)?.port);
+    session.run(&format!(
+        r"CREATE FUNCTION raises(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('port') = '{port}' AND id > 1 THEN
+             RAISE unique_violation USING DETAIL = 'Key (k)=(\x61) already exists.';
+           END IF; RETURN id; END $$;
+         CREATE INDEX ON t(raises(id))"
+    ))?;
+    three_refuses_and_stays(a, &session, &["INSERT INTO t VALUES (2)".to_owned()])?;
+    Ok(session.run("DROP TABLE t").map(drop)?)
 }

@@ -43,6 +43,18 @@ impl Effects {
         self.new_of(&[pg_sys::RELKIND_RELATION, pg_sys::RELKIND_MATVIEW])
     }
 
+    /// The partitioned tables that it has made.
+    pub(super) fn new_partitioned(&self) -> impl Iterator<Item = Oid> {
+        self.new_of(&[pg_sys::RELKIND_PARTITIONED_TABLE])
+    }
+
+    /// The columns that it has added or altered.
+    pub(super) fn written_columns(&self) -> impl Iterator<Item = (Oid, i16)> {
+        let altered = self.0.iter().filter(|one| one.former_type.is_some());
+        self.new_columns()
+            .chain(altered.filter_map(|one| Some((one.object, i16::try_from(one.column).ok()?))))
+    }
+
     fn new_of(&self, kinds: &'static [u8]) -> impl Iterator<Item = Oid> {
         let made = self.created(pg_sys::RelationRelationId).filter(|one| one.column == 0);
         // SAFETY: a cache look-up; 0 for what is gone.

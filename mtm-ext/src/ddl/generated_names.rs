@@ -76,14 +76,12 @@ pub(super) fn mark() -> usize {
 }
 
 /// After a statement that goes to the peers: tells them the names of what was made since the mark.
-/// Returns whether there was anything.
-pub(super) fn announce(mark: usize) -> bool {
+pub(super) fn announce(mark: usize) {
     let made = MADE.with_borrow_mut(|made| made.objects.split_off(mark.min(made.objects.len())));
     let named: Vec<_> = named_by_server(&made).into_iter().map(|object| object.named).collect();
     if !named.is_empty() && session::writes(Protocol::SECOND) {
         message::log(&names::encode(&named));
     }
-    !named.is_empty()
 }
 
 /// What this transaction has made goes to the peers with its names.

@@ -1,40 +1,127 @@
-//! Hash partitions by an enum type whose values have other numbers on other nodes.
+//! Hash partitions by values that have other numbers on other nodes: names of objects, rights, and some enum types.
 //!
 //! [`super::enums`] gives new types equal numbers. A type made by the server alone, before the cluster
 //! or by an earlier version, may have others on each node; nothing but hashes depends on them. A
-//! table whose rows would belong to another partition on each node is refused when it is created.
+//! table whose rows would belong to another partition on each node is refused when it is created, and so
+//! is an attribute that would make it such a one.
 
 use super::effects::Effects;
 use crate::pg::conn::ConnError;
 use crate::pg::encoding::SqlText;
-use crate::pg::parse::tag;
+use crate::pg::parse::{bytes, elements, tag};
 use crate::pg::spi::Spi;
-use crate::pg::{compat, shmem};
-use crate::report;
+use crate::pg::{catalog, shmem};
 use crate::transaction::peer_sessions;
+use crate::{report, rows};
 use mtm_core::NodeId;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 use pgrx::spi;
 use pgrx::{PgSqlErrorCode, ereport};
 
 /// After a statement on its origin.
-///
-/// # Safety
-/// `stmt` is a utility statement that has just run.
-pub(super) unsafe fn check(stmt: *const pg_sys::Node, effects: &Effects) {
-    // SAFETY: the node is read as what its tag says.
-    unsafe {
-        if tag(stmt) != NodeTag::T_CreateStmt {
-            return;
-        }
-        let create = stmt.cast::<pg_sys::CreateStmt>();
-        let by = (*create).partspec;
-        if by.is_null() || !compat::is_by_hash(by) {
-            return;
+pub(super) fn check(effects: &Effects) {
+    let new: Vec<Oid> = effects.new_partitioned().collect();
+    // Row types, which may be within the key of any table.
+    let mut grown = Vec::new();
+    for (relation, number) in effects.written_columns() {
+        // SAFETY: cache look-ups inside a transaction, which give 0 for what is gone.
+        let (row, column) =
+            unsafe { (pg_sys::get_rel_type_id(relation), pg_sys::get_atttype(relation, number)) };
+        if rows::types_within(column).into_iter().any(|of| rows::has_own_numbers(of) || is_enum(of))
+        {
+            grown.push(row);
         }
     }
-    let Some(table) = effects.new_table() else { return };
-    if let Some(name) = names_objects(table) {
+    if new.is_empty() && grown.is_empty() {
+        return;
+    }
+    for (table, key) in keys(|table| !grown.is_empty() || new.contains(&table)) {
+        let used: Vec<Oid> = key.into_iter().flat_map(rows::types_within).collect();
+        if new.contains(&table) || used.iter().any(|of| grown.contains(of)) {
+            check_types(&used);
+        }
+    }
+}
+
+fn is_enum(of: Oid) -> bool {
+    // SAFETY: a cache look-up inside a transaction.
+    let kind = unsafe { pg_sys::get_typtype(of) };
+    kind as u8 == pg_sys::TYPTYPE_ENUM
+}
+
+/// Those of the wanted tables that have hash partitions and are not temporary, each with the types of its key.
+fn keys(is_wanted: impl Fn(Oid) -> bool) -> Vec<(Oid, Vec<Oid>)> {
+    /// `pg_partitioned_table`.
+    const CATALOG: u32 = 3350;
+    /// Its `partrelid`, `partstrat`, `partattrs` and `partexprs`.
+    const COLUMNS: [i16; 4] = [1, 2, 5, 8];
+    let cache = pg_sys::SysCacheIdentifier::PARTRELID as i32;
+    let mut found = Vec::new();
+    // SAFETY: inside a transaction. These columns have an OID, a letter, a vector in which 0 stands for an expression, and
+    // a list of expressions or NULL.
+    unsafe {
+        catalog::scan(CATALOG.into(), None, [], core::ptr::null_mut(), |row| {
+            let [table, strategy, columns, expressions] = COLUMNS.map(|number| {
+                let mut is_null = false;
+                let value = pg_sys::SysCacheGetAttr(cache, row, number, &raw mut is_null);
+                if is_null { pg_sys::Datum::null() } else { value }
+            });
+            let table = Oid::from(table.value() as u32);
+            if strategy.value() as u8 != b'h'
+                || !is_wanted(table)
+                || pg_sys::get_rel_persistence(table) as u8 == pg_sys::RELPERSISTENCE_TEMP
+            {
+                return false;
+            }
+            let columns = &*columns.cast_mut_ptr::<pg_sys::int2vector>();
+            let columns = columns
+                .values
+                .as_slice(columns.dim1 as usize)
+                .iter()
+                .filter(|number| **number != 0);
+            let mut key: Vec<Oid> =
+                columns.map(|number| pg_sys::get_atttype(table, *number)).collect();
+            if !expressions.is_null() {
+                let all = pg_sys::stringToNode(pg_sys::text_to_cstring(expressions.cast_mut_ptr()));
+                for expression in elements::<pg_sys::Node>(all.cast()) {
+                    let casts = core::iter::successors(Some(expression), |one| before_cast(*one));
+                    key.extend(casts.map(|one| pg_sys::exprType(one)));
+                }
+            }
+            found.push((table, key));
+            false
+        });
+    }
+    found
+}
+
+/// What an expression casts, if it is a cast of the server's: that makes no name of a number.
+///
+/// # Safety
+/// A node of an expression.
+unsafe fn before_cast(node: *mut pg_sys::Node) -> Option<*mut pg_sys::Node> {
+    // SAFETY: each arm reads the node as what its tag says.
+    unsafe {
+        match tag(node) {
+            NodeTag::T_RelabelType => Some((*node.cast::<pg_sys::RelabelType>()).arg.cast()),
+            NodeTag::T_CoerceToDomain => Some((*node.cast::<pg_sys::CoerceToDomain>()).arg.cast()),
+            NodeTag::T_FuncExpr => {
+                let call = &*node.cast::<pg_sys::FuncExpr>();
+                let is_cast = call.funcid.to_u32() < pg_sys::FirstNormalObjectId
+                    && call.funcformat != pg_sys::CoercionForm::COERCE_EXPLICIT_CALL;
+                elements::<pg_sys::Node>(call.args).first().copied().filter(|_| is_cast)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// An ERROR unless values of these types have the same hashes on all nodes.
+fn check_types(used: &[Oid]) {
+    if let Some(of) = used.iter().find(|of| rows::has_own_numbers(**of)) {
+        // SAFETY: one of the server's types; its name is a copy.
+        let name = unsafe { bytes(pg_sys::format_type_be(*of)) };
+        let name = String::from_utf8_lossy(&name);
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
             format!("cannot distribute rows among hash partitions by values of type {name}"),
@@ -42,7 +129,7 @@ pub(super) unsafe fn check(stmt: *const pg_sys::Node, effects: &Effects) {
             "Partition by the object's name, or by list.",
         );
     }
-    for (name, numbers, ours, is_changed) in types(table) {
+    for (name, numbers, ours, is_changed) in enums(used) {
         let nodes = if ours { shmem::other_members() } else { shmem::header().peers_set() };
         for node in nodes {
             match ask(node, &name) {
@@ -88,11 +175,11 @@ fn refuse(name: &str, node: NodeId) -> ! {
     )
 }
 
-/// Enum types that rows of the table are distributed by, their numbers, whether these are as high as ours, and
+/// The enum types among these, their numbers, whether these are as high as ours, and
 /// whether this transaction has changed any.
-fn types(table: Oid) -> Vec<(String, String, bool, bool)> {
+fn enums(types: &[Oid]) -> Vec<(String, String, bool, bool)> {
     let found = Spi::connect_mut(|client| {
-        let rows = client.update(TYPES, None, &[table.into()])?;
+        let rows = client.update(ENUMS, None, &[types.to_vec().into()])?;
         rows.map(|row| {
             let (name, numbers) = (
                 row.get::<SqlText>(1)?.map(String::from),
@@ -110,43 +197,12 @@ fn types(table: Oid) -> Vec<(String, String, bool, bool)> {
     found.into_iter().flatten().collect()
 }
 
-/// A type of names whose hash is that of a number, if rows of the table are distributed by it.
-fn names_objects(table: Oid) -> Option<String> {
-    Spi::connect_mut(|client| {
-        client.update(NAMES, Some(1), &[table.into()])?.first().get::<String>(1)
-    })
-    .unwrap_or_default()
-}
-
-/// Begins a query: the types that rows of a table are distributed by, also behind domains and arrays.
-macro_rules! used {
-    () => {
-        "\
-WITH RECURSIVE used(type) AS (
-  SELECT a.atttypid FROM pg_partitioned_table p JOIN pg_attribute a ON a.attrelid = p.partrelid
-    AND a.attnum = ANY (p.partattrs::int2[]) WHERE p.partrelid = $1
-  UNION
-  SELECT of.type FROM used JOIN pg_type t ON t.oid = used.type
-    CROSS JOIN LATERAL (VALUES (t.typbasetype), (t.typelem)) of(type) WHERE of.type <> 0)
-"
-    };
-}
-
-const NAMES: &str = concat!(
-    used!(),
-    "SELECT format_type(t.oid, NULL) FROM used JOIN pg_type t ON t.oid = used.type
-WHERE t.typnamespace = 'pg_catalog'::regnamespace AND t.typname ~ '^reg' LIMIT 1"
-);
-
 /// The lowest number of ours is 2^31.
-const TYPES: &str = concat!(
-    used!(),
-    "SELECT format_type(e.enumtypid, NULL),
+const ENUMS: &str = "SELECT format_type(e.enumtypid, NULL),
   string_agg(format('%s %s', e.oid, e.enumlabel), ',' ORDER BY e.enumsortorder),
   min(e.oid::int8) >= 2147483648, bool_or(age(e.xmin) BETWEEN -1000000 AND 0)
-FROM pg_enum e JOIN used ON used.type = e.enumtypid
-GROUP BY e.enumtypid"
-);
+FROM pg_enum e WHERE e.enumtypid = ANY ($1)
+GROUP BY e.enumtypid";
 
 fn ask(node: NodeId, name: &str) -> Result<Option<String>, ConnError> {
     let mut conn = peer_sessions::connect(node)?;

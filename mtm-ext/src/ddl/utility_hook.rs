@@ -488,10 +488,8 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
             capture::after(captured);
             if !stays_here {
                 super::relabeled_columns::check(&running.effects, &running.rewrites);
-                if xact::keeping_locks(|| generated_names::announce(running.made)) {
-                    // SAFETY: as above.
-                    unsafe { super::hash_partitions::check(stmt, &running.effects) };
-                }
+                xact::keeping_locks(|| generated_names::announce(running.made));
+                super::hash_partitions::check(&running.effects);
                 super::add_column_default::announce(
                     &running.defaults,
                     running.computes_default,

@@ -25,6 +25,12 @@ pub fn names_objects(relation: Oid) -> bool {
 
 /// The type of a relation's rows, and all within it.
 pub(crate) fn types_of_rows(relation: Oid) -> Vec<Oid> {
+    // SAFETY: a cache look-up inside a transaction, which gives 0 for what is gone.
+    types_within(unsafe { pg_sys::get_rel_type_id(relation) })
+}
+
+/// A type, and all within it.
+pub(crate) fn types_within(outer: Oid) -> Vec<Oid> {
     // Without a lock: the table's may be anybody's by now.
     let type_of = |relation: Oid, number: i16| {
         let cache = pg_sys::SysCacheIdentifier::ATTNUM as i32;
@@ -44,7 +50,7 @@ pub(crate) fn types_of_rows(relation: Oid) -> Vec<Oid> {
             let relation = pg_sys::get_typ_typrelid(of);
             (1..).map_while(|number| type_of(relation, number)).collect()
         };
-        nested_types::within(pg_sys::get_rel_type_id(relation), columns)
+        nested_types::within(outer, columns)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use super::arena::{Arena, is_retryable};
 use super::checks;
+use super::on_the_side::owner;
 use crate::artefacts::extensions;
 use crate::cluster::Kind;
 use crate::server::DATABASE;
@@ -24,6 +25,7 @@ checks!("chosen":
     enum_values_after_a_rollback,
     enums_of_extensions,
     enums_older_than_the_cluster,
+    hash_partitions_by_numbers_within_keys,
 );
 
 /// Names and definitions of all that belongs to tables whose names begin like this.
@@ -299,6 +301,10 @@ fn enums_older_than_the_cluster(a: &Arena) -> Result<()> {
     a.same("SELECT string_agg(oid::text, ' ' ORDER BY 1) FROM pg_enum WHERE enumtypid = 'cold'::regtype AND enumlabel IN ('c', 'a1')")?;
     let error = a.on(1)?.refused("CREATE TABLE cold_h(c cold_d) PARTITION BY HASH (c)")?;
     ensure!(error.state == "0A000" && error.hint.contains("same values"), "{error}");
+    let within =
+        "CREATE TYPE cold_c AS (c cold); CREATE TABLE cold_h(c cold_c) PARTITION BY HASH (c)";
+    let error = a.on(1)?.refused(within)?;
+    ensure!(error.state == "0A000" && error.hint.contains("same values"), "{error}");
     a.run(1, "CREATE TABLE cold_l(c cold) PARTITION BY LIST (c); DROP TABLE cold_l").map(drop)
 }
 
@@ -315,4 +321,44 @@ fn enum_values_after_a_rollback(a: &Arena) -> Result<()> {
         session.one("SELECT array_agg(v ORDER BY v) FROM unnest(enum_range(NULL::c_back)) v")?;
     ensure!(sorted == "{a,m,b,y,c}", "{sorted}");
     Ok(())
+}
+
+/// Wherever in the key the number of an object is, and whenever it gets there.
+fn hash_partitions_by_numbers_within_keys(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "c_keys")?;
+    session.run(
+        "CREATE TYPE named AS (r regclass); CREATE TYPE span AS RANGE (SUBTYPE = regclass);
+         CREATE TYPE inside AS (n int); CREATE TABLE of_rows(i inside); CREATE TYPE beside AS (n int);
+         CREATE TABLE t(k of_rows, b beside, r regclass) PARTITION BY HASH (k, (r IS NULL))",
+    )?;
+    let by =
+        |column: &str, key: &str| format!("CREATE TABLE h(a {column}) PARTITION BY HASH ({key})");
+    let mut taken = Vec::new();
+    for statement in [
+        by("named", "a"),
+        by("aclitem", "a"),
+        by("span", "a"),
+        by("regclass", "(coalesce(a, '-'))"),
+        by("regclass", "(a::bigint)"),
+        "ALTER TYPE inside ADD ATTRIBUTE r regclass".to_owned(),
+        "ALTER TABLE of_rows ADD r regrole[]".to_owned(),
+    ] {
+        let outcome = session.run(&format!("BEGIN; {statement}"));
+        session.run("ROLLBACK")?;
+        if !outcome
+            .is_err_and(|error| error.state == "0A000" && error.message.contains("hash partitions"))
+        {
+            taken.push(statement);
+        }
+    }
+    ensure!(taken.is_empty(), "not refused: {taken:#?}");
+    let refused = a.on(1)?.refused(&format!("CREATE SCHEMA c_keys_too {}", by("regclass", "a")))?;
+    ensure!(refused.state == "0A000", "{refused}");
+    session.run(
+        "ALTER TYPE beside ADD ATTRIBUTE r regclass; ALTER TYPE inside ADD ATTRIBUTE s text",
+    )?;
+    Ok(session.run("DROP TABLE t").map(drop)?)
 }

@@ -237,15 +237,6 @@ pub unsafe fn log_truncate(tables: *mut pg_sys::List, restart: bool) {
     unsafe { pg_sys::ExecuteTruncateGuts(none, none, tables, behavior, restart) }
 }
 
-/// Whether rows are spread over partitions by a hash of theirs.
-///
-/// # Safety
-/// What the parser has made of PARTITION BY.
-pub unsafe fn is_by_hash(by: *const pg_sys::PartitionSpec) -> bool {
-    // SAFETY: the caller's promise.
-    unsafe { CStr::from_ptr((*by).strategy) }.to_bytes().eq_ignore_ascii_case(b"hash")
-}
-
 /// Defines an index as a statement says that its analysis has passed; returns its OID. With `checks`, if the
 /// user may create it in that schema and tablespace; without `builds`, nothing is put into it.
 ///

@@ -260,8 +260,13 @@ unsafe fn how(typid: Oid, binary: bool, context: pg_sys::MemoryContext, stamp: &
             How::Send(function_info(function, context))
         } else {
             pg_sys::getTypeOutputInfo(typid, &mut function, &mut varlena);
+            let base = pg_sys::getBaseType(typid);
+            // Its own function leaves the declaration out. It is stored as a text is, and read without a change.
+            if base == pg_sys::XMLOID {
+                function = pg_sys::F_TEXTOUT.into();
+            }
             let function = function_info(function, context);
-            match types::names_an_object(pg_sys::getBaseType(typid)) {
+            match types::names_an_object(base) {
                 true => How::Object(function),
                 false => How::Output(function),
             }

@@ -3,6 +3,7 @@
 use super::arena::Arena;
 use super::checks;
 use super::failover::all_online;
+use super::on_the_side::owner;
 use anyhow::{Context, Result, ensure};
 
 checks!("rows":
@@ -24,6 +25,7 @@ checks!("rows":
     locale_dependent_output_settings,
     settings_that_change_what_is_read,
     functions_of_tables_as_the_owner,
+    xml_keeps_its_declaration,
 );
 
 /// Column definitions and values; updated afterwards through a key of another type.
@@ -397,4 +399,19 @@ fn types_of_the_same_transaction(a: &Arena) -> Result<()> {
     let found = a.same("SELECT (o).i, d, l, r FROM same_types")?;
     ensure!(found.starts_with("(6,b),"), "{found}");
     Ok(())
+}
+
+/// The server leaves it out when it writes a value, but not in a cast to text.
+fn xml_keeps_its_declaration(a: &Arena) -> Result<()> {
+    const VALUE: &str = r#"<?xml version="1.0" encoding="LATIN1"?><a>é</a>"#;
+    if !a.built_with("--with-libxml")? {
+        return Ok(());
+    }
+    let session = owner(a, "r_xml")?;
+    session.run("CREATE DOMAIN d AS xml; CREATE TABLE t(x xml, d d)")?;
+    session
+        .run(&format!("INSERT INTO t VALUES ('{VALUE}', '<a>é</a>'), ('{VALUE}', '{VALUE}')"))?;
+    a.expect("SELECT count(*) FROM r_xml.t WHERE x::text = d::text", "1")?;
+    a.run(2, "DELETE FROM r_xml.t WHERE x::text <> d::text")?;
+    a.expect("SELECT d::text FROM r_xml.t", VALUE)
 }

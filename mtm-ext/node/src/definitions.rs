@@ -48,7 +48,7 @@ pub struct Definition {
     pub change: Option<String>,
     /// One that removes it.
     pub unmake: Option<String>,
-    /// Who owns it, or what it belongs to, as SQL names him; `None` for a superuser.
+    /// Who owns it, or what it belongs to, as SQL names him; `None` for a superuser, and if it takes one to repair it.
     pub owner: Option<String>,
     /// The schema of what he owns, as SQL names it.
     pub schema: Option<String>,
@@ -316,6 +316,20 @@ const OWNERS: &str = "SELECT o.part_of, o.relation, o.definition FROM d AS o \
 const OWNER: &str = r#"SELECT o.definition, substring(o.part_of FROM '^[a-z ]+ ((?:"[^"]*")+|[^". (]+)[.]')
      FROM owners AS o WHERE CASE WHEN d.relation IS NULL THEN o.part_of IN (d.object, d.part_of)
      ELSE o.relation = d.relation END LIMIT 1"#;
+/// Tables that have a parent (`is_above`) or a child, in any number of steps, as whose owner their own cannot act.
+const RELATED: &str = "WITH RECURSIVE pairs(above, below) AS (SELECT inhparent, inhrelid FROM pg_inherits \
+       UNION SELECT p.above, h.inhrelid FROM pairs AS p JOIN pg_inherits AS h ON h.inhparent = p.below) \
+     SELECT DISTINCT format('%I.%I', n.nspname, c.relname) AS name, s.is_above FROM pairs AS p \
+     CROSS JOIN LATERAL (VALUES (p.below, p.above, true), (p.above, p.below, false)) AS s(own, other, is_above) \
+     JOIN pg_class AS c ON c.oid = s.own JOIN pg_class AS o ON o.oid = s.other \
+     JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE NOT pg_has_role(c.relowner, o.relowner, 'USAGE')";
+/// Whether the statements of an object need that other owner, too: they name the parent or drop its index, or go
+/// through all children. Only a superuser can give them.
+const NEEDS_TWO: &str = "EXISTS (SELECT FROM related AS r WHERE r.name COLLATE \"C\" = d.relation AND CASE WHEN r.is_above \
+     THEN d.object COLLATE \"C\" ~ '^((foreign )?table|parent|place of index) ' \
+       OR d.object COLLATE \"C\" ~ '^(index|constraint) ' AND d.unmake COLLATE \"C\" LIKE '-- If this stays%' \
+     ELSE d.object COLLATE \"C\" ~ '^(constraint|([a-z ]+ of )?column) ' \
+       AND strpos(concat(d.make, d.change, d.unmake) COLLATE \"C\", 'ALTER TABLE ' || r.name || ' ') > 0 END)";
 /// What somebody else has granted only he can grant or revoke.
 const GRANTOR: &str = r#"substring(d.object FROM '^grant by ((?:"[^"]*")+|[^" ]+) ')"#;
 
@@ -331,10 +345,10 @@ const IS_UNTRUSTED: &str = "SELECT true FROM concat_ws(' ', d.relation, d.make, 
 pub fn texts(objects: &Differing) -> String {
     format!(
         "WITH d AS MATERIALIZED (\n{ALL}), owners AS MATERIALIZED ({OWNERS}), \
-         untrusted AS MATERIALIZED (\n{UNTRUSTED}) \
+         untrusted AS MATERIALIZED (\n{UNTRUSTED}), related AS MATERIALIZED ({RELATED}) \
          SELECT d.object, d.relation, d.definition, d.make, d.change, d.unmake, \
          coalesce({GRANTOR}, o.name), o.schema, ({IS_UNTRUSTED}), d.part_of \
-         FROM d LEFT JOIN LATERAL ({OWNER}) AS o(name, schema) ON true \
+         FROM d LEFT JOIN LATERAL ({OWNER}) AS o(name, schema) ON NOT {NEEDS_TWO} \
          WHERE d.object COLLATE \"C\" = ANY ({})",
         array(objects.keys())
     )

@@ -114,9 +114,9 @@ pub(super) fn within(had: &[Right], role: &[u8], work: impl FnOnce()) {
     with_given(&given, work);
 }
 
-/// Runs `work` while a role may use a schema and create there.
-pub(crate) fn with_schema(role: Oid, schema: Oid, work: impl FnOnce()) {
-    with_given(&give_on(schema, role, true), work);
+/// Runs `work` while a role may use a schema, and create there if it `creates`.
+pub(crate) fn with_schema(role: Oid, schema: Oid, creates: bool, work: impl FnOnce()) {
+    with_given(&give_on(schema, role, creates), work);
 }
 
 fn with_given(given: &[Given], work: impl FnOnce()) {

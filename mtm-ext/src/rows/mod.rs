@@ -35,6 +35,7 @@ pub mod query_as_user;
 mod range_functions;
 pub mod repair_policies;
 mod replica_identity;
+mod row_repair;
 mod send_plan;
 pub mod shared_caches;
 mod store;
@@ -55,6 +56,7 @@ pub(crate) use object_names::{types_of_rows, types_within};
 pub use replica_identity::{
     ensure_replica_identity, given_identities, restore_identities, user_chooses,
 };
+pub use row_repair::repair_rows;
 pub use send_plan::{OWN_TABLES, is_bookkeeping};
 pub use store::store;
 pub(crate) use target::may_call;

@@ -228,28 +228,6 @@ pub fn repair(owner: User, table: Option<Oid>, statements: &[u8]) {
     });
 }
 
-/// Repairs rows of a table that had this name when it was compared.
-pub fn repair_rows(table: Oid, name: &[u8], statements: &[u8]) {
-    // With the locks that they take, the statements find under the name what is found here.
-    // SAFETY: inside a transaction.
-    unsafe { pg_sys::LockRelationOid(table, pg_sys::RowExclusiveLock as i32) };
-    if find(&parse::c_text(name)) != table {
-        refuse("the table was renamed meanwhile");
-    }
-    let owner = User::of_owner(table);
-    let write = || repair(owner, Some(table), statements);
-    // SAFETY: cache look-ups of a locked table.
-    let (kind, row) =
-        unsafe { (pg_sys::get_rel_relkind(table) as u8, pg_sys::get_rel_type_id(table)) };
-    // Other nodes have these values, and a domain's checks may be anybody's. But an ordinary owner's triggers must not get
-    // past them.
-    if kind == pg_sys::RELKIND_MATVIEW || !rights::is_superuser(owner.role()) {
-        write()
-    } else {
-        super::domains::unchecked(row, write)
-    }
-}
-
 /// Runs `work` as the owner of a table, connected to the server's programming interface. The table is locked
 /// until the transaction ends, so that it keeps its owner. `work` is told who asks.
 pub(super) fn as_owner<R>(table: Oid, work: impl FnOnce(User) -> R) -> R {
@@ -366,7 +344,7 @@ pub(super) unsafe fn plan(question: Question<'_>, asker: User, options: u32) -> 
     }
 }
 
-fn refuse(why: &str) -> ! {
+pub(super) fn refuse(why: &str) -> ! {
     report::error(PgSqlErrorCode::ERRCODE_LOCK_NOT_AVAILABLE, why, "", "Try again.")
 }
 

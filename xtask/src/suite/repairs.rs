@@ -29,6 +29,8 @@ checks!("repairs":
     rows_are_mended_whatever_the_session_has_set,
     the_surplus_one_of_equal_intervals_goes,
     what_is_committed_meanwhile_stays,
+    relatives_of_other_owners,
+    rows_of_a_partition_of_another_owner,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -492,4 +494,40 @@ fn what_is_committed_meanwhile_stays(a: &Arena) -> Result<()> {
     a.run(1, "DROP TABLE mended_late")?;
     repaired?;
     committed.and(same)
+}
+
+/// Neither owner alone may give what concerns both tables.
+fn relatives_of_other_owners(a: &Arena) -> Result<()> {
+    proposes(
+        a,
+        "SET search_path = rep_b; CREATE TABLE rep_a.whole(id int) PARTITION BY LIST (id);
+         CREATE TABLE lost PARTITION OF rep_a.whole FOR VALUES IN (1); ALTER TABLE lost OWNER TO rep_bob;
+         CREATE TABLE loose PARTITION OF rep_a.whole FOR VALUES IN (2); ALTER TABLE loose OWNER TO rep_bob;
+         CREATE INDEX own ON loose(id);
+         CREATE TABLE his(id int CONSTRAINT c CHECK (id > 0), v int) PARTITION BY LIST (id); ALTER TABLE his OWNER TO rep_bob;
+         CREATE TABLE rep_a.part PARTITION OF his DEFAULT",
+        "SET search_path = rep_b; DROP TABLE lost; ALTER TABLE rep_a.whole DETACH PARTITION loose; DROP INDEX own;
+         ALTER TABLE his DROP CONSTRAINT c, DROP v",
+        &[
+            ("table rep_b.lost", ADVICE),
+            ("parent rep_a.whole of table rep_b.loose", ADVICE),
+            ("column rep_b.his.v", ADVICE),
+            ("constraint c on rep_b.his", ADVICE),
+            ("index rep_b.own", AS_HIM),
+        ],
+    )
+}
+
+/// He needs no right on the parent, nor on its schema.
+fn rows_of_a_partition_of_another_owner(a: &Arena) -> Result<()> {
+    for rights in ["", "REVOKE ALL ON SCHEMA rep_a FROM rep_bob"] {
+        let made = format!(
+            "CREATE TABLE rep_a.t(id int PRIMARY KEY, v int) PARTITION BY RANGE (id);
+             CREATE TABLE rep_a.part PARTITION OF rep_a.t FOR VALUES FROM (0) TO (9);
+             ALTER TABLE rep_a.part OWNER TO rep_bob; INSERT INTO rep_a.t VALUES (1, 1), (2, 2); {rights}"
+        );
+        let changed = "UPDATE rep_a.t SET id = 3 WHERE id = 1; UPDATE rep_a.t SET v = 0";
+        mends_rows(a, &made, changed, "rep_a.t").with_context(|| format!("after {rights:?}"))?;
+    }
+    Ok(())
 }

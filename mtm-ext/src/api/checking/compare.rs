@@ -11,7 +11,7 @@ use crate::pg::conn::ConnError;
 use crate::pg::encoding::{SqlText, as_database};
 use crate::pg::proc;
 use crate::report;
-use crate::rows::query_as_owner;
+use crate::rows;
 use crate::transaction::writes_past_cluster;
 use mtm_core::NodeId;
 use pgrx::prelude::*;
@@ -88,7 +88,7 @@ fn repair_rows(relation: Option<pg_sys::Oid>) -> i64 {
     repairs.dedup_by(|one, before| one == before && tables[one.0].is_view);
     for (at, statements) in repairs {
         let name = as_database(&tables[at].name);
-        query_as_owner::repair_rows(tables[at].oid(), &name, &as_database(&statements));
+        rows::repair_rows(tables[at].oid(), &name, &as_database(&statements));
     }
     i64::try_from(repaired).unwrap_or(i64::MAX)
 }

@@ -145,7 +145,7 @@ impl From<Difference> for Finding {
 fn repair_definition(owner: pg_sys::Oid, repair: &[u8], schema: pg_sys::Oid) {
     require_repairer();
     // He may have been given what he has there. His functions can create nothing with the right: they write nothing.
-    crate::ddl::with_schema(owner, schema, || {
+    crate::ddl::with_schema(owner, schema, true, || {
         query_as_owner::repair(User::confined(owner), None, repair);
     });
 }

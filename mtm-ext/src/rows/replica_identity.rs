@@ -13,7 +13,6 @@ use crate::pg::spi::Spi;
 use crate::pg::{catalog, compat, parse};
 use crate::sequences::Superuser;
 use core::cell::Cell;
-use core::ffi::CStr;
 use pgrx::datum::DatumWithOid;
 use pgrx::pg_sys::{self, NodeTag};
 
@@ -128,14 +127,14 @@ pub unsafe fn user_chooses(stmt: *const pg_sys::Node) {
 /// Whether the identity of a table is full because we made it so. Not by a query: a SERIALIZABLE transaction that reads the
 /// list would conflict with all others that make tables.
 fn is_ours(relid: pg_sys::Oid) -> bool {
-    let [list, index] = [c"full_identities", c"full_identities_pkey"].map(own_relation);
+    let Some(list) = own_relation("full_identities") else { return false };
+    let index = own_relation("full_identities_pkey");
     // SAFETY: inside a transaction; the list's first column is the table, and so is the index's. The snapshot is a
     // constant of the server.
-    list != pg_sys::InvalidOid
-        && unsafe {
-            let snapshot = &raw mut pg_sys::SnapshotSelfData;
-            catalog::scan(list, Some(index), [(1, relid)], snapshot, |_| true)
-        }
+    unsafe {
+        let snapshot = &raw mut pg_sys::SnapshotSelfData;
+        catalog::scan(list, index, [(1, relid)], snapshot, |_| true)
+    }
 }
 
 /// The tables that have REPLICA IDENTITY FULL from us.
@@ -183,15 +182,11 @@ fn forget(relid: pg_sys::Oid) {
 
 /// Before version 1.1 of the extension there is no list, and no identity is taken back.
 fn has_list() -> bool {
-    own_relation(c"full_identities") != pg_sys::InvalidOid
+    own_relation("full_identities").is_some()
 }
 
-fn own_relation(name: &CStr) -> pg_sys::Oid {
-    // SAFETY: catalog look-ups inside a transaction; 0 for what does not exist.
-    unsafe {
-        let schema = pg_sys::get_namespace_oid(c"mtm".as_ptr(), true);
-        pg_sys::get_relname_relid(name.as_ptr(), schema)
-    }
+fn own_relation(name: &str) -> Option<pg_sys::Oid> {
+    catalog::find(b"mtm", name.as_bytes())
 }
 
 /// Inserts rows into the list or deletes some.

@@ -100,8 +100,8 @@ unsafe fn is_altered(table: pg_sys::Oid) -> bool {
     // SAFETY: an open table has its row in `pg_class`, which is released here.
     unsafe {
         let row = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, table.into());
-        let writer = crate::pg::catalog::writer(row);
+        let is_altered = crate::pg::catalog::is_written_now(row);
         pg_sys::ReleaseSysCache(row);
-        pg_sys::TransactionIdIsCurrentTransactionId(writer)
+        is_altered
     }
 }

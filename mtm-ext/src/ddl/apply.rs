@@ -3,8 +3,8 @@
 use super::applying::{Execution, Running, execution, note_session, replays, run, set_replays};
 use super::permission_checks::{self, Right};
 use super::replay_timeout::Timed;
-use super::retry_without_functions::{NoCalls, Silence};
-use super::table_rewrite::{Emptying, refill};
+use super::retry_without_functions::{Silence, forbid_calls};
+use super::table_rewrite::{self, refill};
 use super::{
     changed_objects, concurrently, context, domain_checks, dropped_roles, emit, generated_names,
     impersonation, lock_holders, owned_objects, revoked_rights, skip_statement, tablespace,
@@ -163,7 +163,7 @@ fn apply_statement(mut s: Statement) {
     let Message::Statement(s) = s else { unreachable!("made above") };
     let whole = s.flags.has(Flags::FIRE_TRIGGERS);
     let running = Running::begin(whole);
-    let emptying = Emptying::begin(s.flags.has(Flags::EMPTY_REWRITTEN));
+    let emptying = table_rewrite::emptying(s.flags.has(Flags::EMPTY_REWRITTEN));
     let found = trusted_constraints::Found::begin();
     revoked_rights::within(&revoked_rights::take(), &s.current_user, || {
         context::within(&s, whole, || {
@@ -229,7 +229,7 @@ fn execute(s: &Statement) {
     let unchecked = silence.is_some() && !is_alter_table
         || execution() == Execution::Committed && skip_statement::does_without();
     let _unchecked = unchecked.then(rows::without_checks);
-    let _no_calls = (unchecked && silence.is_none()).then(NoCalls::begin);
+    let _no_calls = (unchecked && silence.is_none()).then(forbid_calls);
     // SAFETY: a fresh tree and its text.
     if unsafe {
         concurrently::apply(raw, &text, s.flags)

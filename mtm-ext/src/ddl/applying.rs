@@ -1,5 +1,6 @@
 //! Whether this process is executing a peer's statement, and whether it may still refuse it.
 
+use super::flag::Flag;
 use crate::pg::parse::elements;
 use pgrx::{PgSqlErrorCode, ereport, pg_sys};
 use std::cell::Cell;
@@ -133,17 +134,7 @@ pub(crate) fn drops_owned() -> bool {
     DROPS_OWNED.get()
 }
 
-/// Says whether it does, while this exists.
-pub(super) struct DropsOwned(bool);
-
-impl DropsOwned {
-    pub(super) fn begin(does: bool) -> Self {
-        Self(DROPS_OWNED.replace(does))
-    }
-}
-
-impl Drop for DropsOwned {
-    fn drop(&mut self) {
-        DROPS_OWNED.set(self.0);
-    }
+/// Says whether it does, while the result exists.
+pub(super) fn dropping_owned(does: bool) -> Flag {
+    Flag::set(&DROPS_OWNED, does)
 }

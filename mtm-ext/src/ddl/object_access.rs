@@ -89,7 +89,7 @@ extern "C-unwind" fn note(
         super::harmless_look::calls(object);
         crate::rows::custom_settings::function_prepared(object);
         super::compiled_functions::called(object);
-        super::retry_without_functions::NoCalls::check(object);
+        super::retry_without_functions::check_call(object);
         super::replay_timeout::prepared(object);
         return;
     }

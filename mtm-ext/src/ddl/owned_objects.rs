@@ -251,7 +251,7 @@ pub(super) unsafe fn only(
     work: impl FnOnce(),
 ) {
     // SAFETY: the caller's promise.
-    let _drops = applying::DropsOwned::begin(unsafe { tag(stmt) } == NodeTag::T_DropOwnedStmt);
+    let _drops = applying::dropping_owned(unsafe { tag(stmt) } == NodeTag::T_DropOwnedStmt);
     // SAFETY: the caller's promise.
     let (Some(listed), Some(set)) = (listed, unsafe { of(stmt) }) else { return work() };
     let mut listed: BTreeSet<_> = listed.into_iter().collect();

@@ -4,6 +4,7 @@
 //! these functions answer NULL, with which every CHECK is content. Where their answers last, as in an index, that is out
 //! of use on this node until somebody builds it anew.
 
+use super::flag::Flag;
 use super::{
     applying, local_tables, skip_statement, table_rewrite, touched_relations, trusted_constraints,
 };
@@ -12,18 +13,18 @@ use crate::pg::{catalog, parse, spi};
 use crate::{report, rows};
 use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use pgrx::pg_sys::{self, AlterTableType, ConstrType, NodeTag, Oid};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 /// Whether functions are silent.
 static SILENT: AtomicBool = AtomicBool::new(false);
-/// Whether there is a [`NoCalls`].
-static NO_CALLS: AtomicBool = AtomicBool::new(false);
 /// Whether the statement only defines an index.
 static DEFINES: AtomicBool = AtomicBool::new(false);
 /// The hook that ours replaces meanwhile.
 static mut PREVIOUS: pg_sys::fmgr_hook_type = None;
 
 thread_local! {
+    /// See [`forbid_calls`].
+    static NO_CALLS: Cell<bool> = const { Cell::new(false) };
     /// Columns of tables whose values must still come in this transaction.
     static EXPECTED: RefCell<Vec<(Oid, i16)>> = const { RefCell::new(Vec::new()) };
 }
@@ -340,29 +341,18 @@ pub(super) fn reads_nothing() -> bool {
     SILENT.load(Relaxed) && !spi::is_running()
 }
 
-/// While this exists, a user's function is an ERROR. For a try in which they cannot be silent and domains check nothing:
-/// other roles rely on those checks.
-pub(super) struct NoCalls;
-
-impl NoCalls {
-    pub(super) fn begin() -> Self {
-        NO_CALLS.store(true, Relaxed);
-        Self
-    }
-
-    /// The server prepares a call.
-    pub(super) fn check(function: Oid) {
-        let is_users =
-            || function.to_u32() >= pg_sys::FirstNormalObjectId && kind(function) != Kind::Server;
-        if NO_CALLS.load(Relaxed) && is_users() {
-            give_up();
-        }
-    }
+/// While the result exists, a user's function is an ERROR. For a try in which they cannot be silent and domains check
+/// nothing: other roles rely on those checks.
+pub(super) fn forbid_calls() -> Flag {
+    Flag::set(&NO_CALLS, true)
 }
 
-impl Drop for NoCalls {
-    fn drop(&mut self) {
-        NO_CALLS.store(false, Relaxed);
+/// The server prepares a call.
+pub(super) fn check_call(function: Oid) {
+    let is_users =
+        || function.to_u32() >= pg_sys::FirstNormalObjectId && kind(function) != Kind::Server;
+    if NO_CALLS.get() && is_users() {
+        give_up();
     }
 }
 

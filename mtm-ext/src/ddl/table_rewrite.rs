@@ -3,6 +3,7 @@
 //! Tables that ALTER TABLE rewrites with values that only their origin knows, and materialized
 //! views: emptied on a peer, since the rows follow.
 
+use super::flag::Flag;
 use super::permission_checks::{Right, locked};
 use crate::pg::compat;
 use pgrx::pg_sys;
@@ -15,20 +16,9 @@ thread_local! {
     static EMPTIED: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
 }
 
-/// While this exists, tables are emptied just before they are rewritten.
-pub(crate) struct Emptying(bool);
-
-impl Emptying {
-    /// Begins, if `wanted`.
-    pub(crate) fn begin(wanted: bool) -> Self {
-        Self(EMPTYING.replace(wanted))
-    }
-}
-
-impl Drop for Emptying {
-    fn drop(&mut self) {
-        EMPTYING.set(self.0);
-    }
+/// While the result exists, tables are emptied just before they are rewritten, if that is `wanted`.
+pub(super) fn emptying(wanted: bool) -> Flag {
+    Flag::set(&EMPTYING, wanted)
 }
 
 /// All rows of rewritten tables are here.

@@ -10,10 +10,11 @@ use mtm_logrep::relations::Fate;
 use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, Oid};
 use std::cell::RefCell;
+use std::collections::HashSet;
 
 thread_local! {
-    /// On a peer: those that the origin has named, each with the transaction that applies that.
-    static NAMED: RefCell<Vec<(u32, Oid)>> = const { RefCell::new(Vec::new()) };
+    /// On a peer: those that the origin has named, behind the transaction that applies that.
+    static NAMED: RefCell<(u32, HashSet<Oid>)> = RefCell::default();
 }
 
 /// A table is about to be emptied.
@@ -30,14 +31,15 @@ pub(super) fn announce(table: Oid) {
 pub(super) fn note(payload: &[u8]) {
     let transaction = statement_hooks::transaction();
     let tables = message::take_relations(Fate::Truncated, payload);
-    NAMED.with_borrow_mut(|named| {
-        named.retain(|(of, _)| *of == transaction);
-        named.extend(tables.into_iter().map(|table| (transaction, table)));
+    NAMED.with_borrow_mut(|(of, named)| {
+        if core::mem::replace(of, transaction) != transaction {
+            named.clear();
+        }
+        named.extend(tables);
     });
 }
 
 /// Whether the origin has said that it empties this one. Older releases and workers of subscriptions do not.
 pub(crate) fn is_truncated_on_origin(table: Oid) -> bool {
-    let wanted = (statement_hooks::transaction(), table);
-    NAMED.with_borrow(|named| named.contains(&wanted))
+    NAMED.with_borrow(|(of, named)| *of == statement_hooks::transaction() && named.contains(&table))
 }

@@ -83,9 +83,11 @@ unsafe fn referring(named: &[Relation]) -> Vec<Relation> {
             class.relhastriggers || class.relkind as u8 == pg_sys::RELKIND_PARTITIONED_TABLE
         };
         loop {
-            let needed = children(all.iter().filter(has_triggers));
             let mut more = children(all.iter());
-            more.retain(|table| needed.contains(table) || is_emptied_there(*table));
+            if !more.iter().all(|table| is_emptied_there(*table)) {
+                let needed = children(all.iter().filter(has_triggers));
+                more.retain(|table| needed.contains(table) || is_emptied_there(*table));
+            }
             if more.is_empty() {
                 return all.split_off(named.len());
             }

@@ -251,8 +251,8 @@ pub(super) fn xid_to_announce() -> Option<LocalXid> {
     if writes_past_cluster::is_past() && wrote_something_replicated() {
         writes_past_cluster::writes();
     }
-    let wrote = cluster::replicates() && wrote_something_replicated()
-        || xact::is_marked_replicable() && other_databases::is_elsewhere();
+    let wrote =
+        cluster::replicates() && wrote_something_replicated() || other_databases::concerns_others();
     wrote.then_some(xid)
 }
 
@@ -290,7 +290,7 @@ pub(super) fn make_ready() {
 /// As [`decide`], after [`make_ready`].
 pub(super) fn decide_alone(xid: LocalXid, work: Option<&Work>) -> Lsn {
     // Of the others more than the transaction itself has been told to other processes.
-    let is_plain = work.is_none() && !other_databases::is_elsewhere();
+    let is_plain = work.is_none() && !other_databases::concerns_others();
     let mut retries = if is_plain { guc::COMMIT_RETRIES.get() } else { 0 };
     loop {
         if let Ok(announced) = announce(xid, work, &[], retries > 0) {

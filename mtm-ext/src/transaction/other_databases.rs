@@ -22,6 +22,11 @@ pub fn is_elsewhere() -> bool {
     is_other_database() && !session::is_admin()
 }
 
+/// Whether the running transaction has said such a thing. What its session is called by now does not matter.
+pub fn concerns_others() -> bool {
+    xact::is_marked_replicable() && is_other_database()
+}
+
 /// Whether this session works in a database that is not replicated, on a node of a cluster.
 pub fn is_other_database() -> bool {
     let header = shmem::header();
@@ -57,7 +62,7 @@ pub fn for_replicated<R>(write: impl FnOnce() -> R) -> R {
 /// Before the transaction is announced: does or refuses what the rest of its commit could not do
 /// while its record speaks for the replicated database.
 pub fn prepare() {
-    if !is_elsewhere() {
+    if !concerns_others() {
         return;
     }
     if xact::has_notifications() {
@@ -105,7 +110,7 @@ fn refuse(what: &str) -> ! {
 
 /// PREPARE TRANSACTION: the server would hold the transaction for the session's own database.
 pub fn refuse_prepare() {
-    if is_elsewhere() {
+    if concerns_others() {
         crate::report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
             "cannot PREPARE a transaction that has changed roles",
@@ -117,7 +122,7 @@ pub fn refuse_prepare() {
 
 /// The commit record that comes next is one of the replicated database.
 pub fn mark_commit() {
-    if is_elsewhere() {
+    if concerns_others() {
         let replicated = shmem::header().database.load(Ordering::Relaxed);
         // SAFETY: a variable of this process. Until `unmark_commit` the server neither reads
         // catalogs nor takes locks: `prepare` has done or refused what would.

@@ -12,6 +12,7 @@ pub mod arena;
 mod backups;
 mod balancing;
 mod beside;
+mod callers;
 mod catalogs;
 mod changed_names;
 mod checking;
@@ -231,6 +232,7 @@ const GROUPS: &[&[Check]] = &[
     endless::CHECKS,
     on_the_side::CHECKS,
     changed_names::CHECKS,
+    callers::CHECKS,
     peers::CHECKS,
     failover::CHECKS,
     commit_retries::CHECKS,

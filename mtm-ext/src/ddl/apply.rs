@@ -1,6 +1,6 @@
 //! Executing what a peer captured.
 
-use super::applying::{Execution, Running, execution, note_session, replays, run, set_replays};
+use super::applying::{Execution, Running, execution, replays, run, set_replays};
 use super::permission_checks::{self, Right};
 use super::replay_timeout::Timed;
 use super::retry_without_functions::{Silence, forbid_calls};
@@ -261,7 +261,6 @@ fn execute(s: &Statement) {
             if silence.is_some() && tag((*raw).stmt) == NodeTag::T_IndexStmt {
                 concurrently::create_unused((*raw).stmt.cast(), &text);
             } else if own_roles {
-                note_session();
                 temporary_in_scripts::within(true, || {
                     run(raw, &text);
                     impersonation::finish(s);

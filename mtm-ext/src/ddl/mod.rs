@@ -105,7 +105,7 @@ mod writes_in_rewrites;
 pub(crate) use add_column_default::set as set_missing_value;
 pub(crate) use apply::{apply, apply_plain, replay};
 pub(crate) use applying::running as applies_statement;
-pub(crate) use applying::{drops_owned, has_session, replays};
+pub(crate) use applying::{drops_owned, forget_statements, has_session, replays};
 pub(crate) use changed_objects::announce as announce_changes;
 pub(crate) use context::{set_if_allowed, statement as in_context, within};
 pub(crate) use if_exists::makes_no_table;

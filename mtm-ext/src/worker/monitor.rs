@@ -6,12 +6,14 @@ use crate::pg::bgworker::{self, Handle, Kind};
 use crate::pg::{pipe, proc, shmem};
 use crate::plugin::slot_limits::Watch;
 use core::cell::RefCell;
-use core::sync::atomic::Ordering;
+use core::sync::atomic::{AtomicU32, Ordering};
 use mtm_core::{Instant, NodeId};
 use std::collections::BTreeMap;
 
 /// Pause before a worker that ended is started again.
 const RESTART_US: u64 = 500_000;
+/// How often to look whether a receiver that hands over has ended.
+const HAND_OVER_US: u64 = 2_000;
 
 struct Child {
     handle: Option<Handle>,
@@ -76,6 +78,12 @@ fn wanted() -> Vec<Kind> {
     all
 }
 
+/// Where a receiver says that it ends in good order.
+fn hands_over(kind: Kind) -> Option<&'static AtomicU32> {
+    let Kind::Receiver(node) = kind else { return None };
+    Some(&shmem::peer(NodeId::new(node)?).hands_over)
+}
+
 /// Starts what is missing; returns when to look again, if that is before the next event.
 fn supervise(children: &mut Children) -> Option<u64> {
     let now = proc::now();
@@ -89,7 +97,8 @@ fn supervise(children: &mut Children) -> Option<u64> {
     for (kind, child) in children.values_mut() {
         if child.handle.as_ref().is_some_and(Handle::has_ended) {
             child.handle = None;
-            child.not_before = now.plus_us(RESTART_US);
+            let at_once = hands_over(*kind).is_some_and(|it| it.swap(0, Ordering::AcqRel) != 0);
+            child.not_before = if at_once { now } else { now.plus_us(RESTART_US) };
         }
         if !wanted.contains(kind) {
             // The node was taken out of its cluster.
@@ -97,6 +106,9 @@ fn supervise(children: &mut Children) -> Option<u64> {
             continue;
         }
         if child.handle.is_some() {
+            if hands_over(*kind).is_some_and(|it| it.load(Ordering::Acquire) != 0) {
+                wait_us = Some(wait_us.unwrap_or(u64::MAX).min(HAND_OVER_US));
+            }
             continue;
         }
         if child.not_before > now {

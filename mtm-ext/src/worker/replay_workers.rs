@@ -6,6 +6,7 @@
 //! that nothing is done twice.
 
 use super::recovery;
+use crate::ddl;
 use crate::pg::bgworker::{self, Handle, Kind};
 use crate::pg::shmem::{self, WorkerSlot};
 use crate::pg::{proc, segment, wal};
@@ -225,6 +226,9 @@ pub fn serve(slot: usize, origin: NodeId, ring: &Ring<'_>) {
         match ring.pop(&mut task) {
             Ok(true) => {
                 let receiver = try_once(slot, &mut applier, &task);
+                if ddl::has_session() {
+                    return;
+                }
                 if wanted.load(Ordering::SeqCst) != 0 {
                     proc::wake(receiver);
                 }

@@ -89,6 +89,7 @@ mod referee;
 mod renewal;
 mod repairs;
 mod replay;
+mod returning;
 mod rewritten;
 mod rights;
 mod roles;
@@ -233,6 +234,7 @@ const GROUPS: &[&[Check]] = &[
     on_the_side::CHECKS,
     changed_names::CHECKS,
     callers::CHECKS,
+    returning::CHECKS,
     peers::CHECKS,
     failover::CHECKS,
     commit_retries::CHECKS,

@@ -48,6 +48,8 @@ pub struct Peer {
     pub walsender_pid: AtomicI32,
     /// 1 while our receiver waits for an idle apply worker.
     pub wants_worker: AtomicU32,
+    /// 1 when our receiver ends in good order, until the next one is to be started: without a pause.
+    pub hands_over: AtomicU32,
     /// Whether our receiver streams.
     pub streaming: AtomicU32,
     /// Position up to which its stream was received.

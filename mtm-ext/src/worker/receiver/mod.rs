@@ -93,6 +93,7 @@ pub fn run(node: u8) {
         bgworker::handle_signals();
     }
     peer.streaming.store(0, Ordering::Release);
+    peer.hands_over.store(0, Ordering::Release);
     peer.receiver.store(proc::my_procno(), Ordering::Release);
     peer.receiver_pid.store(proc::my_pid(), Ordering::Release);
     peer.begin_places();
@@ -144,6 +145,9 @@ fn serve(origin: NodeId, in_place: InPlace) {
         receiver.position.broke();
         // Its replay has left something: the next receiver has nothing of it.
         if ddl::has_session() {
+            pgrx::log!("multimaster: the stream from node {origin} goes on in a new process");
+            peer.hands_over.store(1, Ordering::Release);
+            proc::wake(shmem::header().monitor.load(Ordering::Acquire));
             return;
         }
         let Some(error) = error else { continue };

@@ -2,6 +2,7 @@
 
 use super::workers::refuse_ended;
 use super::{Receiver, recovers_from};
+use crate::ddl;
 use crate::pg::conn::{Conn, ConnError, CopyIn};
 use crate::pg::waitset::Watch;
 use crate::pg::{bgworker, proc, shmem};
@@ -54,6 +55,9 @@ impl Receiver {
                 }
             }
             replay.work(self.workers.len());
+            if ddl::has_session() {
+                break;
+            }
             self.position = Position::new(replay.done());
             self.collect_workers();
             self.is_streaming();

@@ -56,6 +56,7 @@ impl Replay {
         commit_record::unmark_commit_record();
         result.map_err(|caught| {
             prepared::abort();
+            ddl::forget_statements();
             if let Some(holder) = self.in_the_way.take() {
                 free_name(holder);
             }

@@ -1,14 +1,14 @@
 //! What the donor held undecided where its log says that it was through with older generations: this node
 //! holds it, too, from there on.
 
-use super::Replay;
 use super::apply::apply_rows;
+use super::{Replay, is_undecided};
 use crate::hook::advisory;
 use crate::pg::shmem;
 use crate::transaction::wal_records::LogRecord;
 use crate::transaction::{commit_record, prepared};
 use crate::worker::resolver;
-use crate::{machine, user_two_phase};
+use crate::{ddl, machine, user_two_phase};
 use mtm_core::{GenNum, Gid, Lsn};
 use mtm_generations::{Input as Generation, StatusInGeneration};
 use mtm_logrep::journal::Installed;
@@ -37,6 +37,24 @@ impl Replay {
         if Self::generation() != num || !advisory::end_holders() {
             return false;
         }
+        // What the machine has asked for must be done by this process, which may have to end after a schema change. So
+        // it hears of those one by one. They are not prepared here: it drops nothing for not knowing of them yet.
+        let (alone, together): (Vec<_>, Vec<_>) = held.iter().partition(|(gid, _)| {
+            let rows = self.held.get(gid).filter(|_| !is_undecided(gid));
+            rows.is_some_and(|rows| self.lineup.footprint(rows).is_everything())
+        });
+        for part in core::iter::once(&together[..]).chain(alone.chunks(1)) {
+            if ddl::has_session() || !self.hold_too(num, part) {
+                return false;
+            }
+        }
+        machine::generation(Generation::Recovered(num));
+        pgrx::log!("multimaster: recovered from node {} for generation {num}", self.donor);
+        true
+    }
+
+    /// Holds these, and those that the machine has heard of before, and no others. `false` if there is no room.
+    fn hold_too(&mut self, num: GenNum, held: &[(Gid, bool)]) -> bool {
         for (gid, accepted_abort) in held {
             let holds = Input::DonorHolds { num, gid: *gid, accepted_abort: *accepted_abort };
             // Once there is room, all are told again.
@@ -56,8 +74,6 @@ impl Replay {
         for (gid, accepted) in installs {
             self.install(&gid, accepted);
         }
-        machine::generation(Generation::Recovered(num));
-        pgrx::log!("multimaster: recovered from node {} for generation {num}", self.donor);
         true
     }
 

@@ -4,6 +4,9 @@
 //! Runs in the receiver of that node's stream, with workers beside it: what conflicts is committed
 //! in the donor's order, the rest in parallel. Many transactions share a flush; whoever has
 //! undecided or local work in the way is made to give way by the resolver.
+//!
+//! A schema change runs alone. If it has left something of a user's session ([`ddl::has_session`]),
+//! nothing more is taken in: the receiver ends, and the next one goes on behind what is durable.
 
 mod apply;
 mod in_doubt;
@@ -19,7 +22,7 @@ use crate::hook::advisory;
 use crate::pg::{bgworker, proc, shmem};
 use crate::rows::{Applier, function_rights};
 use crate::transaction::notify;
-use crate::{guc, machine};
+use crate::{ddl, guc, machine};
 use core::sync::atomic::Ordering;
 use mtm_core::{GenNum, Gid, Instant, Lsn, NodeId};
 use mtm_generations::StatusInGeneration;
@@ -133,11 +136,7 @@ impl Replay {
     pub fn work(&mut self, busy: usize) {
         let most = guc::MAX_WORKERS.get().unsigned_abs() as usize;
         let wanted = guc::RECOVERY_WORKERS.get().unsigned_abs() as usize;
-        let workers = wanted.min(most.saturating_sub(busy));
-        // Without workers nobody looks at what a transaction touches.
-        if (workers == 0) == (self.workers == 0) || self.lineup.is_empty() {
-            self.workers = workers;
-        }
+        self.workers = wanted.min(most.saturating_sub(busy));
         loop {
             let mut goes_on = self.collect();
             goes_on |= self.take_in();
@@ -195,7 +194,7 @@ impl Replay {
     /// Begins what comes next in the log; `false` if nothing can be begun now.
     fn take_in(&mut self) -> bool {
         let mut taken = false;
-        while self.lineup.has_room() && !self.is_paused() {
+        while self.lineup.has_room() && !ddl::has_session() && !self.is_paused() {
             let Some((lsn, event)) = self.events.pop_front() else { break };
             match self.perform(lsn, event) {
                 None => taken = true,
@@ -316,8 +315,6 @@ impl Replay {
                 return Some(commit);
             }
             commit.touches = Some(match rows {
-                // In one process all keep their order anyway.
-                Some(_) if self.workers == 0 && !is_undecided(&commit.gid) => Footprint::new(),
                 Some(rows) if !is_undecided(&commit.gid) => self.lineup.footprint(rows),
                 // Ending what is prepared, or nothing at all: in its order, too.
                 _ => Footprint::everything(),

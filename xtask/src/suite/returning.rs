@@ -1,0 +1,71 @@
+//! What users have left in sessions and prepared transactions reaches nobody else on a node that returns, and does not
+//! keep it out.
+
+use super::arena::Arena;
+use super::checks;
+use super::failing::{all_are_online, said_since};
+use super::no_more_rights::session_of;
+use super::on_the_side::owner;
+use crate::cluster::Kind;
+use crate::wait::until;
+use anyhow::{Result, ensure};
+use std::time::Duration;
+
+checks!("returning":
+    no_session_is_shared,
+);
+
+/// Node 3 misses `work`, and is started again.
+fn missed(a: &Arena, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let three = a.cluster.node(3)?;
+    three.kill()?;
+    let done = super::failover::go_on_without(a, 3).and_then(|()| work());
+    three.start()?;
+    done
+}
+
+fn comes_back(a: &Arena) -> Result<()> {
+    until("node 3 is online", Duration::from_secs(20), || {
+        Ok((a.cluster.status(a.cluster.node(3)?) == "online").then_some(()))
+    })?;
+    all_are_online(a)
+}
+
+/// Only what has called a function costs a process.
+fn no_session_is_shared(a: &Arena) -> Result<()> {
+    const CALLS: usize = 10;
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "ret_caller")?;
+    session.run(
+        "CREATE TABLE found(id int PRIMARY KEY, n bigint);
+         CREATE FUNCTION f(i int) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+           INSERT INTO found SELECT i, count(*) FROM pg_prepared_statements WHERE name LIKE 'ret%';
+           EXECUTE format('PREPARE ret_%s AS SELECT 1', i);
+           RAISE LOG 'ret_caller is called'; END $$",
+    )?;
+    a.run(1, "ALTER ROLE ret_caller SET multimaster.remote_functions = 'ret_caller.f'")?;
+    let three = a.cluster.node(3)?;
+    for (round, workers) in ["DEFAULT", "0"].into_iter().enumerate() {
+        a.run(3, &format!("ALTER SYSTEM SET multimaster.recovery_workers = {workers}"))?;
+        let from = std::fs::metadata(&three.log)?.len();
+        let back = missed(a, || {
+            for i in round * CALLS..(round + 1) * CALLS {
+                session_of(a, 1, "ret_caller")?.run(&format!("SELECT f({i})"))?;
+                session.run(&format!("CREATE VIEW v{i} AS SELECT 1"))?;
+                session.run("ALTER ROLE CURRENT_USER SET work_mem = '5MB'")?;
+            }
+            Ok(())
+        })
+        .and_then(|()| comes_back(a));
+        a.run(3, "ALTER SYSTEM RESET multimaster.recovery_workers")?;
+        a.run(3, "SELECT pg_reload_conf()")?;
+        back?;
+        a.expect("SELECT max(n) FROM ret_caller.found", "0")?;
+        let calls = said_since(three, from, "LOG:  ret_caller is called")?;
+        let ends = said_since(three, from, "goes on in a new process")?;
+        ensure!(calls == CALLS && ends == CALLS, "{ends} processes for {calls} calls");
+    }
+    a.expect("SELECT count(*) FROM ret_caller.found", &(2 * CALLS).to_string())
+}

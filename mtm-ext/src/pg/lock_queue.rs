@@ -2,7 +2,7 @@
 //! gives up.
 
 use super::compat::server::{FIRST_LOCK_PARTITION, LOCK_PARTITIONS};
-use super::lockwait::{conflicts_of, tag_of};
+use super::lockwait::{awaited, conflicts_of, tag_of};
 use super::proc::{self, ProcNo};
 use pgrx::pg_sys::{self, Oid};
 
@@ -16,6 +16,43 @@ struct Link {
 /// Gives the process in this slot the lock on `table` that it waits for, if processes with these pids have or want the
 /// table, and nobody has it in a way that conflicts but those that are `passed`. These must not use the table.
 pub fn pass(waiter: ProcNo, table: u32, passed: &[i32], overtaken: &[i32]) -> bool {
+    let standing = |pid, _| match pid {
+        _ if passed.contains(&pid) => Other::Passed,
+        _ if overtaken.contains(&pid) => Other::Overtaken,
+        _ => Other::Counts,
+    };
+    grant(waiter, tag_of(Oid::from(table)), standing)
+}
+
+/// Gives the process in this slot the lock that it waits for, if only prepared transactions have it in a way that
+/// conflicts, and it is an advisory one or they have just read the relation. They will not read again.
+pub fn pass_prepared_readers(waiter: ProcNo) -> bool {
+    use pg_sys::LockTagType::{LOCKTAG_ADVISORY, LOCKTAG_RELATION};
+    let Some(tag) = awaited(waiter) else { return false };
+    let passable = match u32::from(tag.locktag_type) {
+        LOCKTAG_RELATION => 1 << pg_sys::AccessShareLock | 1 << pg_sys::RowShareLock,
+        LOCKTAG_ADVISORY => !0,
+        _ => return false,
+    };
+    grant(waiter, tag, |pid, conflicts| {
+        let only_reads = pid == 0 && conflicts != 0 && conflicts & !passable == 0;
+        if only_reads { Other::Passed } else { Other::Counts }
+    })
+}
+
+/// What somebody else is to a waiter, who has or wants the same lock.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Other {
+    /// What he has does not count.
+    Passed,
+    /// His place in line does not.
+    Overtaken,
+    Counts,
+}
+
+/// Grants the lock if that passes or overtakes somebody, and nothing that counts conflicts. `standing` gets the pid of
+/// each other one, 0 for a prepared transaction, and those of its modes that conflict.
+fn grant(waiter: ProcNo, tag: pg_sys::LOCKTAG, standing: impl Fn(i32, i32) -> Other) -> bool {
     let grant = |process: *mut pg_sys::PGPROC, _| {
         // SAFETY: with the lock of its partition, under which the lock, the list of those who have or want it, and what
         // the process waits for stay as they are. The last two calls are the server's own for who is next in line; its
@@ -32,13 +69,12 @@ pub fn pass(waiter: ProcNo, table: u32, passed: &[i32], overtaken: &[i32]) -> bo
                 if other.groupLeader == (*own).groupLeader {
                     continue;
                 }
-                let pid = (*other.tag.myProc).pid;
-                passes |= overtaken.contains(&pid);
-                if passed.contains(&pid) {
-                    passes = true;
-                } else if other.holdMask & conflicts_of(mode) != 0 {
+                let conflicts = other.holdMask & conflicts_of(mode);
+                let standing = standing((*other.tag.myProc).pid, conflicts);
+                if standing != Other::Passed && conflicts != 0 {
                     return false;
                 }
+                passes |= standing != Other::Counts;
             }
             if passes {
                 pg_sys::GrantLock(lock, own, mode);
@@ -47,12 +83,12 @@ pub fn pass(waiter: ProcNo, table: u32, passed: &[i32], overtaken: &[i32]) -> bo
             passes
         }
     };
-    while_waits(waiter, table, grant)
+    while_waits(waiter, tag, grant)
 }
 
 /// Ends the wait of the process in this slot for `table` with the server's error for a deadlock.
 pub fn fail(waiter: ProcNo, table: u32) {
-    while_waits(waiter, table, |process, hash| {
+    while_waits(waiter, tag_of(Oid::from(table)), |process, hash| {
         // SAFETY: it waits, and the lock of that partition is held.
         unsafe { pg_sys::RemoveFromWaitQueue(process, hash) };
         proc::wake(waiter);
@@ -60,14 +96,16 @@ pub fn fail(waiter: ProcNo, table: u32) {
     });
 }
 
-/// Runs `body` with the process and the lock's hash, if and while it waits for this table; else `false`.
+/// Runs `body` with the process and the lock's hash, if and while it waits for this lock; else `false`.
 fn while_waits(
     waiter: ProcNo,
-    table: u32,
+    wanted: pg_sys::LOCKTAG,
     body: impl FnOnce(*mut pg_sys::PGPROC, u32) -> bool,
 ) -> bool {
-    let wanted = tag_of(Oid::from(table));
-    let name = |tag: pg_sys::LOCKTAG| (tag.locktag_type, tag.locktag_field1, tag.locktag_field2);
+    let name = |tag: pg_sys::LOCKTAG| {
+        let fields = [tag.locktag_field1, tag.locktag_field2, tag.locktag_field3];
+        (tag.locktag_type, fields, tag.locktag_field4)
+    };
     if proc::pid_of(waiter) == 0 {
         return false;
     }

@@ -21,20 +21,22 @@ pub fn is_waiting(procno: ProcNo) -> bool {
 
 /// The relation that the process in this slot waits for, if it waits for one. Read without a lock: a hint.
 pub fn awaited_relation(procno: ProcNo) -> Option<u32> {
+    let tag = awaited(procno)?;
+    (u32::from(tag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION)
+        .then_some(tag.locktag_field2)
+}
+
+/// The same of any lock.
+pub(super) fn awaited(procno: ProcNo) -> Option<pg_sys::LOCKTAG> {
     if !is_waiting(procno) {
         return None;
     }
     // SAFETY: as in `is_waiting`; the lock table stays where it is.
-    let tag = unsafe {
+    unsafe {
         let at = (*pg_sys::ProcGlobal).allProcs.add(procno as usize);
         let lock = (&raw const (*at).waitLock).read_volatile();
-        if lock.is_null() {
-            return None;
-        }
-        (&raw const (*lock).tag).read_volatile()
-    };
-    (u32::from(tag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION)
-        .then_some(tag.locktag_field2)
+        (!lock.is_null()).then(|| (&raw const (*lock).tag).read_volatile())
+    }
 }
 
 /// Whether this process waits until another transaction has ended or lets go of a table, and not for what only functions

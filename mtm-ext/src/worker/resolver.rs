@@ -4,7 +4,7 @@
 use super::{catalog_locks, conflict, finish_prepared, open_transactions, proxy_watch, replayers};
 use crate::pg::shmem;
 use crate::pg::spi::Spi;
-use crate::pg::{bgworker, lockwait, pipe, proc, sqlrun, xact};
+use crate::pg::{bgworker, lock_queue, lockwait, pipe, proc, sqlrun, xact};
 use crate::{machine, user_two_phase};
 use core::sync::atomic::Ordering;
 use mtm_core::{Gid, Instant};
@@ -112,6 +112,11 @@ fn make_way_for(replayer: proc::ProcNo, since: Instant, replayers: &[proc::ProcN
                 drop_prepared(&gid);
             }
         }
+    }
+    // What a user has prepared stays, and may end only behind this in the donor's log. There it has not had the lock: its
+    // session has read the table on this node, or a function has.
+    if lock_queue::pass_prepared_readers(replayer) {
+        return false;
     }
     // Sessions of users cannot write now; what they still hold would be refused anyway. One that
     // waits for its client does not heed a cancel.

@@ -7,12 +7,14 @@ use super::failing::{all_are_online, said_since};
 use super::no_more_rights::session_of;
 use super::on_the_side::owner;
 use crate::cluster::Kind;
+use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
 checks!("returning":
     no_session_is_shared,
+    locks_of_prepared_readers,
 );
 
 /// Node 3 misses `work`, and is started again.
@@ -68,4 +70,33 @@ fn no_session_is_shared(a: &Arena) -> Result<()> {
         ensure!(calls == CALLS && ends == CALLS, "{ends} processes for {calls} calls");
     }
     a.expect("SELECT count(*) FROM ret_caller.found", &(2 * CALLS).to_string())
+}
+
+/// On node 3 alone they have read the table: one where it was given, the others through an index's function.
+fn locks_of_prepared_readers(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (session, port) = (owner(a, "ret_reader")?, a.cluster.node(3)?.port);
+    session.run(&format!(
+        "CREATE TABLE other(id int PRIMARY KEY); INSERT INTO other VALUES (1);
+         CREATE FUNCTION reads(i int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('port') = '{port}' THEN PERFORM FROM ret_reader.other; END IF; RETURN i; END $$;
+         CREATE TABLE t(id int PRIMARY KEY); CREATE INDEX ON t (reads(id))"
+    ))?;
+    let prepare = |session: &Session, sql: &str, name: &str| {
+        session.run(&format!("BEGIN; {sql}; PREPARE TRANSACTION 'user-ret-{name}'"))
+    };
+    prepare(&session_of(a, 3, "ret_reader")?, "TABLE other", "own")?;
+    prepare(&session, "INSERT INTO t VALUES (1)", "applied")?;
+    missed(a, || {
+        prepare(&session, "INSERT INTO t VALUES (2)", "replayed")?;
+        session.run("TRUNCATE other")?;
+        session.run("COMMIT PREPARED 'user-ret-own'")?;
+        session.run("COMMIT PREPARED 'user-ret-replayed'")?;
+        Ok(())
+    })?;
+    comes_back(a)?;
+    session.run("COMMIT PREPARED 'user-ret-applied'")?;
+    a.expect("SELECT count(*), (SELECT count(*) FROM ret_reader.other) FROM ret_reader.t", "2,0")
 }

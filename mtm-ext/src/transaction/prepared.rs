@@ -252,6 +252,28 @@ pub fn is_prepared(local: u32) -> bool {
     sqlrun::in_transaction(|| finds(QUERY, &local.to_string()))
 }
 
+/// Users' prepared transactions in all databases, the oldest first: the name and the database of each, as bytes, since
+/// other databases have other encodings.
+pub fn of_users() -> Vec<(Vec<u8>, Vec<u8>)> {
+    const QUERY: &str = "SELECT pg_catalog.encode(pg_catalog.textsend(gid), 'hex'), \
+         pg_catalog.encode(pg_catalog.namesend(database), 'hex') FROM pg_catalog.pg_prepared_xacts \
+         WHERE NOT pg_catalog.starts_with(gid, 'MTM-') ORDER BY prepared";
+    let bytes = |hex: String| {
+        let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+        (0..hex.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>()
+    };
+    sqlrun::in_transaction(|| {
+        Spi::connect(|client| {
+            let rows = client.select(QUERY, None, &[]).expect("a plain query");
+            rows.filter_map(|row| {
+                let column = |at| bytes(row.get::<String>(at).ok()??);
+                Some((column(1)?, column(2)?))
+            })
+            .collect()
+        })
+    })
+}
+
 const NAMED: &str = "SELECT 1 FROM pg_catalog.pg_prepared_xacts \
      WHERE gid = $1 AND database = pg_catalog.current_database()";
 

@@ -3,7 +3,7 @@
 
 use super::arena::Arena;
 use super::checks;
-use super::failing::{all_are_online, said_since};
+use super::failing::{all_are_online, said_since, stays_out};
 use super::no_more_rights::session_of;
 use super::on_the_side::owner;
 use crate::cluster::Kind;
@@ -15,6 +15,7 @@ use std::time::Duration;
 checks!("returning":
     no_session_is_shared,
     locks_of_prepared_readers,
+    a_name_of_another_database,
 );
 
 /// Node 3 misses `work`, and is started again.
@@ -99,4 +100,23 @@ fn locks_of_prepared_readers(a: &Arena) -> Result<()> {
     comes_back(a)?;
     session.run("COMMIT PREPARED 'user-ret-applied'")?;
     a.expect("SELECT count(*), (SELECT count(*) FROM ret_reader.other) FROM ret_reader.t", "2,0")
+}
+
+/// Names are the server's. The node says who has this one, and returns when it is free.
+fn a_name_of_another_database(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "ret_name")?;
+    let elsewhere = format!("{} user=ret_name dbname=postgres", a.cluster.node(3)?.conninfo());
+    let prepare = "BEGIN; PREPARE TRANSACTION 'user-ret-name'";
+    Session::open(&elsewhere)?.run(prepare)?;
+    missed(a, || {
+        session.run(prepare)?;
+        session.run("COMMIT PREPARED 'user-ret-name'")?;
+        Ok(())
+    })?;
+    let says = stays_out(a, 3, &["'user-ret-name' in database \"postgres\""]);
+    Session::open(&elsewhere)?.run("ROLLBACK PREPARED 'user-ret-name'")?;
+    comes_back(a).and(says)
 }

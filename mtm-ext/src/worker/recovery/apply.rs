@@ -25,6 +25,9 @@ const TRIES_US: u64 = 2_000_000;
 /// What looks like a trouble of this node may pass. It is taken for a function's after so long.
 const TROUBLE_US: u64 = 8_000_000;
 
+/// So many prepared transactions are named as a possible cause.
+const SUSPECTS: usize = 3;
+
 /// How often to look whether a name is free.
 const NAME_US: u64 = 10_000;
 
@@ -50,6 +53,7 @@ impl Replay {
 
     /// Tries it once. On an ERROR nothing of it is left.
     fn once(&mut self, mut body: impl FnMut(&mut Self)) -> Result<(), Caught> {
+        self.prepares = None;
         proc::allow_cancel();
         let result = trying_otherwise(|| body(self));
         proc::hold_cancel();
@@ -117,7 +121,9 @@ impl Replay {
         let table = rows::failing_table();
         let table = sqlrun::in_transaction(|| sqlrun::relation_name(table.into()));
         let of_table = if table.is_empty() { table } else { format!(" in table \"{table}\"") };
+        let prepared = self.prepared_in_the_way(&caught.sqlstate);
         let what_to_do = match ddl::failed_statement() {
+            None if !prepared.is_empty() => "remove the cause".to_owned(),
             Some(name) => format!(
                 "remove the cause, or do by hand, under application_name mtm_admin, what the statement is for, and \
                  leave it out with multimaster.skip_statement = '{name}'"
@@ -126,10 +132,31 @@ impl Replay {
         };
         format!(
             "could not replay what node {} committed{of_table} (SQLSTATE {}); see this server's log; it is \
-             tried again every second, {what_to_do}",
+             tried again every second, {what_to_do}{prepared}",
             self.donor,
             String::from_utf8_lossy(&caught.sqlstate)
         )
+    }
+
+    /// The end of [`Self::why_not`], if users' prepared transactions may have the name, the place or the lock that is
+    /// needed. Everybody sees them in `pg_prepared_xacts`.
+    fn prepared_in_the_way(&self, sqlstate: &[u8; 5]) -> String {
+        let name = match (sqlstate, &self.prepares) {
+            (b"42710", Some(name)) => Some(name.as_bytes()),
+            (b"53200" | b"55P03", _) => None,
+            _ => return String::new(),
+        };
+        let describe = |(gid, database): &(Vec<u8>, Vec<u8>)| {
+            let [gid, database] = [gid, database].map(|text| String::from_utf8_lossy(text));
+            format!("'{gid}' in database \"{database}\"")
+        };
+        let all = prepared::of_users();
+        let suspects = all.iter().filter(|(gid, _)| name.is_none_or(|name| name == &gid[..]));
+        let suspects: Vec<String> = suspects.take(SUSPECTS).map(describe).collect();
+        match suspects.is_empty() {
+            true => String::new(),
+            false => format!("; a prepared transaction may be in the way: {}", suspects.join(", ")),
+        }
     }
 
     fn complain(&mut self, caught: &Caught) {
@@ -174,6 +201,9 @@ impl Replay {
     /// Takes the name that an operation needs; an ERROR after which it is tried again when it is
     /// not free.
     pub(super) fn hold(&mut self, gid: &Gid, work: &Work) {
+        if let Operation::Prepare(name) = work.operation {
+            self.prepares = Some(name);
+        }
         match user_two_phase::hold(gid, &work.operation, xact::assign_number().short()) {
             Ok(()) => {}
             Err(Obstacle::Busy(holder)) => {

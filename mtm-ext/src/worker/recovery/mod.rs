@@ -27,6 +27,7 @@ use core::sync::atomic::Ordering;
 use mtm_core::{GenNum, Gid, Instant, Lsn, NodeId};
 use mtm_generations::StatusInGeneration;
 use mtm_logrep::plan::Footprint;
+use mtm_node::user::Name;
 use mtm_node::{Effect, Input, Role};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -79,6 +80,8 @@ pub struct Replay {
     full: Option<Instant>,
     /// Holds the name that a replayed operation on a user's transaction needs.
     in_the_way: Option<Gid>,
+    /// The name under which the last try was to prepare a user's transaction.
+    prepares: Option<Name>,
 }
 
 impl Replay {
@@ -119,6 +122,7 @@ impl Replay {
             complained: String::new(),
             full: None,
             in_the_way: None,
+            prepares: None,
         })
     }
 

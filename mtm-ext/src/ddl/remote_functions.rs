@@ -44,10 +44,19 @@ unsafe fn run_everywhere(desc: *mut pg_sys::QueryDesc, mut wanted: compat::Wante
         }
         // Asked before every query, so it copies nothing.
         let has_remote = sys::is_text(&guc::REMOTE_FUNCTIONS);
-        let begun = if has_remote { before(desc) } else { Begun { number: 0, query: desc } };
+        let runs = wanted.direction != pg_sys::ScanDirection::NoMovementScanDirection;
+        let begun =
+            if has_remote && runs { before(desc) } else { Begun { number: 0, query: desc } };
         next_hook::run(PREVIOUS, begun.query, wanted);
         if begun.number != 0 {
-            after(desc, begun);
+            let rows = (*(*begun.query).estate).es_processed;
+            if wanted.count != 0 && rows == wanted.count {
+                // The other nodes run it to its end.
+                (*begun.query).dest = pg_sys::None_Receiver;
+                let rest = compat::Wanted { count: 0, once: false, ..wanted };
+                next_hook::run(PREVIOUS, begun.query, rest);
+            }
+            after(desc, begun, rows);
         }
     }
 }
@@ -115,12 +124,11 @@ unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
     Begun { number, query: unsafe { prepared(call, &column, &arguments, desc) } }
 }
 
-/// Ends the call, in whose place the server takes the query for executed.
+/// Ends the call, in whose place the server takes the query for executed, with so many rows.
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn after(desc: *mut pg_sys::QueryDesc, begun: Begun) {
+unsafe extern "C-unwind" fn after(desc: *mut pg_sys::QueryDesc, begun: Begun, rows: u64) {
     // SAFETY: `before` has begun it, and it has run; the query is still open.
     unsafe {
-        let rows = (*(*begun.query).estate).es_processed;
         pg_sys::ExecutorFinish(begun.query);
         pg_sys::ExecutorEnd(begun.query);
         pg_sys::FreeQueryDesc(begun.query);

@@ -39,6 +39,7 @@ mod context;
 mod create_like;
 mod create_table_as;
 mod default_rights;
+mod deferred_triggers;
 mod describe;
 mod domain_checks;
 mod drop_owned;

@@ -7,7 +7,7 @@
 //! effects travel as those of any function.
 
 use super::statement_stack::{self, Running};
-use super::{capture, captured, context, emit, mark_replicable, side_effects};
+use super::{capture, captured, context, deferred_triggers, emit, mark_replicable, side_effects};
 use crate::guc;
 use crate::pg::compat;
 use crate::pg::parse::{bytes, c_text, elements, literal, parse_one, qualified, quoted, tag};
@@ -41,6 +41,9 @@ unsafe fn run_everywhere(desc: *mut pg_sys::QueryDesc, mut wanted: compat::Wante
             wanted.direction = pg_sys::ScanDirection::NoMovementScanDirection;
             // What a WITH has not changed by the end of the query, the server would change then.
             (*(*desc).estate).es_auxmodifytables = core::ptr::null_mut();
+        }
+        if deferred_triggers::may_be_left() {
+            deferred_triggers::check_query(desc);
         }
         // Asked before every query, so it copies nothing.
         let has_remote = sys::is_text(&guc::REMOTE_FUNCTIONS);
@@ -119,6 +122,7 @@ unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
         text,
         settings: context::settings(),
     }));
+    deferred_triggers::call_begins();
     let number = statement_stack::begin(Running { everywhere: true, ..Running::default() });
     // SAFETY: as above.
     Begun { number, query: unsafe { prepared(call, &column, &arguments, desc) } }
@@ -134,6 +138,12 @@ unsafe extern "C-unwind" fn after(desc: *mut pg_sys::QueryDesc, begun: Begun, ro
         pg_sys::FreeQueryDesc(begun.query);
         (*(*desc).estate).es_processed = rows;
         (*desc).already_executed = true;
+        let portal = pg_sys::ActivePortal.as_ref();
+        // Cursors, also those of functions' loops, are listed in `pg_cursors`. A simple query is not, and Bind's has no name.
+        let is_clients = |portal: &pg_sys::PortalData| {
+            portal.queryDesc == desc && (!portal.visible || *portal.name == 0)
+        };
+        deferred_triggers::call_ends(portal.is_some_and(is_clients));
     }
     if statement_stack::end(begun.number).is_some() {
         capture::after(captured::Captured::End);

@@ -130,6 +130,7 @@ unsafe extern "C-unwind" fn before(
         super::local_tables::recognize((*pstmt).utilityStmt);
         writes_past_cluster::check_default((*pstmt).utilityStmt);
         two_phase_statements::check_name((*pstmt).utilityStmt);
+        super::deferred_triggers::check_statement((*pstmt).utilityStmt);
         super::maintenance::flush_for_vacuum((*pstmt).utilityStmt);
     }
     let skips = super::watched::are_watched() && {

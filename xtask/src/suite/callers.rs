@@ -11,6 +11,7 @@ use anyhow::{Result, ensure};
 checks!("callers":
     another_name_at_commit,
     fetched_in_part,
+    triggers_left_for_later,
 );
 
 /// A session of a new role, whose function `f` every node executes.
@@ -58,4 +59,40 @@ fn fetched_in_part(a: &Arena) -> Result<()> {
     ensure!(session.run("FETCH 2 FROM c")?.len() == 2, "two rows were asked for");
     session.run("COMMIT; DO $$ DECLARE i int; BEGIN SELECT f(40) INTO i; ASSERT i = 40; END $$")?;
     a.expect("SELECT count(*) FROM cal_part.t", "6")
+}
+
+/// What they write is there once on each node, or the transaction is refused.
+fn triggers_left_for_later(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = caller(
+        a,
+        "cal_late",
+        "CREATE TABLE t(id int PRIMARY KEY); CREATE TABLE audit(id int);
+         CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+           IF NEW.id > 0 THEN INSERT INTO cal_late.audit VALUES (NEW.id); END IF; RETURN NULL; END $$;
+         CREATE CONSTRAINT TRIGGER note AFTER INSERT ON t DEFERRABLE FOR EACH ROW EXECUTE FUNCTION note();
+         CREATE FUNCTION f(what text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN EXECUTE what; END $$",
+    )?;
+    let deferring = |sql: &str| format!("BEGIN; SET CONSTRAINTS ALL DEFERRED; {sql}; COMMIT");
+    for sql in [
+        "SELECT f('INSERT INTO t VALUES (1)')",
+        // The caller's own wait for COMMIT.
+        "INSERT INTO t VALUES (2); SELECT f('SELECT 1')",
+        // These write nothing.
+        "INSERT INTO t VALUES (-1); SELECT f('INSERT INTO t VALUES (-2)')",
+    ] {
+        session.run(&deferring(sql))?;
+    }
+    a.expect("SELECT id FROM cal_late.audit ORDER BY id", "1;2")?;
+    for sql in [
+        "INSERT INTO t VALUES (-3); SELECT f('INSERT INTO t VALUES (3)')",
+        "INSERT INTO t VALUES (4); SELECT f('SET CONSTRAINTS ALL IMMEDIATE')",
+    ] {
+        let refused = session.refused(&deferring(sql))?;
+        ensure!(refused.state == "0A000", "{sql}: {refused}");
+        session.run("ROLLBACK")?;
+    }
+    a.expect("SELECT id FROM cal_late.audit ORDER BY id", "1;2")
 }

@@ -151,7 +151,7 @@ pub fn without_password(conninfo: &str) -> String {
 /// quoted: in some encodings a backslash is the end of one. With SQL_ASCII nothing is converted.
 const SETTINGS: &str = "-c search_path=pg_catalog,pg_temp -c role=none \
     -c client_encoding=SQL_ASCII -c standard_conforming_strings=on -c backslash_quote=off \
-    -c array_nulls=on -c transform_null_equals=off -c quote_all_identifiers=off \
+    -c array_nulls=on -c transform_null_equals=off -c quote_all_identifiers=off -c bytea_output=hex \
     -c local_preload_libraries= -c default_transaction_isolation=read\\ committed \
     -c default_transaction_read_only=off -c default_transaction_deferrable=off \
     -c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 \

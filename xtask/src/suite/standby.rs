@@ -6,12 +6,14 @@ use super::failing::said_since;
 use super::failover::{GO_ON_WITHIN, all_online};
 use super::joining::{admin, equal, free_port, own_cluster, refusal};
 use super::load::{Plan, under_load};
-use crate::server::Server;
+use crate::cluster::{Cluster, Kind};
+use crate::server::{DATABASE, Server};
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 
 checks!("standby":
+    ready_whatever_the_owner_sets,
     takes_its_nodes_place,
     a_failed_promotion_takes_nobody_out,
 );
@@ -19,6 +21,23 @@ checks!("standby":
 const READY: &str = "this standby can take the place of node 3";
 /// A node waits for its standby for ten seconds.
 const NOT_WAITED_FOR: Duration = Duration::from_secs(13);
+
+fn ready_whatever_the_owner_sets(a: &Arena) -> Result<()> {
+    let (cluster, standby) = with_standby(
+        a,
+        "settings",
+        &format!(
+            "ALTER DATABASE {DATABASE} SET bytea_output = escape;
+             ALTER DATABASE {DATABASE} SET default_transaction_isolation = serializable"
+        ),
+    )?;
+    let is_ready = until("the standby is ready", Duration::from_secs(10), || {
+        Ok((said_since(&standby, 0, "can take the place of node 1")? > 0).then_some(()))
+    });
+    standby.kill()?;
+    cluster.destroy()?;
+    is_ready
+}
 
 /// What the lost node had acknowledged and its standby had not got comes from the others. Where they
 /// have let go of it the standby is refused.
@@ -150,4 +169,19 @@ fn is_ready(standby: &Server, from: u64) -> Result<()> {
     until("the standby is ready", Duration::from_secs(30), || {
         Ok((said_since(standby, from, READY)? > 0).then_some(()))
     })
+}
+
+/// A node whose database belongs to `sb_owner`, who has given these statements, and its standby.
+fn with_standby(a: &Arena, name: &str, statements: &str) -> Result<(Cluster, Server)> {
+    let cluster = a.cluster.beside(&format!("standby-{name}"), Kind::Multimaster, 1, &[])?;
+    cluster.session(1)?.run(&format!(
+        "CREATE ROLE sb_owner LOGIN; ALTER DATABASE {DATABASE} OWNER TO sb_owner;
+         SET ROLE sb_owner; {statements}"
+    ))?;
+    let port = cluster.free_ports(1)?;
+    let standby = Server::new(9, &cluster.dir.join("standby"), port);
+    standby.clone_from(cluster.node(1)?, "standby")?;
+    standby.configure(&[("port".to_owned(), port.to_string())])?;
+    standby.start()?;
+    Ok((cluster, standby))
 }

@@ -352,22 +352,28 @@ pub fn activate() -> io::Result<()> {
     let config = Config::parse(&text)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is damaged"))?;
     fs::rename(path(PENDING), path(FILE))?;
-    forget_origin()?;
+    remove_origin()?;
     // A campaigner of an earlier cluster may have read its state to the end after that was left.
     end_machine();
     config.publish();
+    // Not earlier: a server that is neither a copy nor a node takes everybody's writes.
+    shmem::header().copied.store(0, Ordering::Release);
     Ok(())
 }
 
 /// From here on this is no copy any more.
 fn forget_origin() -> io::Result<()> {
+    remove_origin()?;
+    shmem::header().copied.store(0, Ordering::Release);
+    Ok(())
+}
+
+fn remove_origin() -> io::Result<()> {
     match fs::remove_file(path(COPIED)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    fs::File::open(sqlrun::data_directory())?.sync_all()?;
-    shmem::header().copied.store(0, Ordering::Release);
-    Ok(())
+    fs::File::open(sqlrun::data_directory())?.sync_all()
 }
 
 /// A data directory that comes from a base backup is not the node from which it was taken: that one

@@ -39,6 +39,8 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     load_config: config::load,
     login: hook::access::login,
     statement: hook::access::statement,
+    calls: hook::access::calls,
+    writes: hook::access::writes,
     await_promised: hook::readers::await_promised,
     begins: hook::commit::begins,
     pre_commit: hook::commit::pre_commit,

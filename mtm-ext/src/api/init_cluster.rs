@@ -119,6 +119,7 @@ fn init_cluster(my_conninfo: &str, peers_conninfo: Vec<String>) {
     // An ERROR, such as a cancellation, must not leave anything behind either.
     let made = bgworker::catching(AssertUnwindSafe(|| make(&mut nodes)));
     if let Ok(Ok(without_key)) = made {
+        crate::hook::access::has_made_node();
         warn_without_key(&without_key);
         warn_of_roles(&mut nodes);
         return let_sequences_grow(&mut nodes);

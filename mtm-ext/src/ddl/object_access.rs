@@ -4,6 +4,7 @@ use super::effects::Effect;
 use super::session::replicates;
 use super::touched_relations::touch;
 use super::{side_effects, statement_stack, table_rewrite, unannounced};
+use crate::pg::callbacks::callbacks;
 use crate::pg::parse::bytes;
 use crate::pg::{catalog, shmem, xact};
 use crate::report;
@@ -71,6 +72,7 @@ extern "C-unwind" fn note(
     internal: bool,
 ) {
     if access == pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE {
+        (callbacks().calls)();
         crate::transaction::snapshot::before_function(object);
         let setval = [pg_sys::F_SETVAL_REGCLASS_INT8, pg_sys::F_SETVAL_REGCLASS_INT8_BOOL];
         if setval.contains(&object.to_u32()) {

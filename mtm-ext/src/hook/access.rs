@@ -28,6 +28,8 @@ const HINT: &str = "Connect to another node. Here mtm.status() can be read, and 
 thread_local! {
     /// The transaction that got a snapshot while the node was not online.
     static OLD_SNAPSHOT: Cell<u32> = const { Cell::new(0) };
+    /// The transaction that has done something while this server was no node.
+    static EARLY: Cell<Option<u32>> = const { Cell::new(None) };
     /// Whether this session was last seen under a name for which nobody waits who drains the node.
     static UNCOUNTED: Cell<bool> = const { Cell::new(false) };
 }
@@ -201,22 +203,56 @@ fn end_on_promoted() {
     let header = shmem::header();
     if (header.standby.load(Ordering::Acquire) != 0 || session::is_walsender())
         && !proc::is_in_recovery()
-        && !sqlrun::is_own()
-        && statement_hooks::serves_client()
         && xact::my_database() == header.database.load(Ordering::Relaxed)
-        && !(session::login().superuser && is_exempt(&xact::application_name()))
+        && is_client()
     {
         let copied = header.copied.load(Ordering::Acquire);
         refuse_copy(copied, "", || header.database.load(Ordering::Relaxed));
     }
 }
 
+/// Before a statement, and before calls that need none: those of PL/pgSQL's expressions, and of drivers.
+pub fn calls() {
+    let header = shmem::header();
+    if header.copied.load(Ordering::Acquire) != 0 {
+        end_on_promoted();
+    }
+    if header.configured.load(Ordering::Acquire) == 0 {
+        EARLY.set(Some(statement_hooks::transaction()));
+    }
+}
+
+/// Before something is written for good: returns unless other nodes would lack it, because this server is no node yet, or
+/// was none when the transaction began. Nothing has been noted for them of what it did or made ready then.
+pub fn writes() {
+    let header = shmem::header();
+    if header.copied.load(Ordering::Acquire) != 0 {
+        end_on_promoted();
+    }
+    let is_early = EARLY.get() == Some(statement_hooks::transaction());
+    if !is_early {
+        EARLY.set(None);
+    } else if session::is_in_cluster() && !header.peers_set().is_empty() && is_client() {
+        refuse_became_online();
+    }
+}
+
+/// Whether this is neither a node's own session nor an administrator's.
+fn is_client() -> bool {
+    !sqlrun::is_own()
+        && statement_hooks::serves_client()
+        && !(session::login().superuser && is_exempt(&xact::application_name()))
+}
+
+/// The running transaction has made this server a node, and done nothing else.
+pub fn has_made_node() {
+    EARLY.set(None);
+}
+
 /// Before a statement or a query: returns if it may go on.
 pub fn statement(about: &dyn Fn() -> About) {
     crate::rows::large_objects::statement_begins();
-    if shmem::header().copied.load(Ordering::Acquire) != 0 {
-        end_on_promoted();
-    }
+    calls();
     end_on_drained();
     let old = OLD_SNAPSHOT.get() != 0;
     if serves_for_sure() && !old {

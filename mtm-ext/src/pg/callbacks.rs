@@ -17,6 +17,10 @@ pub struct Callbacks {
     pub login: fn(&str, &dyn Fn() -> u32),
     /// A statement or a query is about to run.
     pub statement: fn(&dyn Fn() -> About),
+    /// A call of a function is made ready, perhaps outside of any statement.
+    pub calls: fn(),
+    /// Something is about to be written for good: returns if it may.
+    pub writes: fn(),
     /// Something is about to read these rows: waits for what this node has promised to commit there. Takes
     /// the snapshot together with the list of that. `None`, and no snapshot, if nothing waits here.
     pub await_promised: fn(mtm_node::reach::Reach, &mut dyn FnMut()) -> Option<Waited>,

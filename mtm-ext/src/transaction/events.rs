@@ -2,7 +2,7 @@
 
 use super::commit_record::unmark_commit_record;
 use crate::pg::callbacks::callbacks;
-use crate::pg::xact::{do_what_can_fail, unmark_replicable};
+use crate::pg::xact::{do_what_can_fail, full_xid, unmark_replicable};
 use crate::rows::{custom_settings, large_objects};
 use crate::transaction::{foreign_data, notify, prepare_reservation, statement_retry, write_locks};
 use crate::{ddl, sequences};
@@ -41,7 +41,16 @@ unsafe extern "C-unwind" fn xact_event(event: pg_sys::XactEvent::Type, _arg: *mu
 
 #[pgrx::pg_guard]
 extern "C-unwind" fn begins() -> u64 {
+    check_writer();
     (callbacks().begins)().map_or(0, |xid| xid.0)
+}
+
+/// Every write comes by here, however it was made. What an ending process commits is the removal of its temporary objects.
+fn check_writer() {
+    // SAFETY: a variable of this process.
+    if full_xid().is_some() && !unsafe { pg_sys::proc_exit_inprogress } {
+        (callbacks().writes)();
+    }
 }
 
 /// Lets the members vote. A refusal is an ERROR, unless the statement is to be executed again.
@@ -54,6 +63,7 @@ extern "C-unwind" fn is_refused(xid: u64) -> bool {
 extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
     match event {
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => {
+            check_writer();
             super::prepare_name::lock();
             (callbacks().pre_prepare)();
             prepare_reservation::before_prepare();

@@ -8,6 +8,7 @@ use super::joining::{admin, equal, free_port, own_cluster, refusal};
 use super::load::{Plan, under_load};
 use crate::cluster::{Cluster, Kind};
 use crate::server::{DATABASE, Server};
+use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
@@ -16,6 +17,7 @@ checks!("standby":
     ready_whatever_the_owner_sets,
     takes_its_nodes_place,
     a_failed_promotion_takes_nobody_out,
+    readers_write_nothing_after_a_promotion,
 );
 
 const READY: &str = "this standby can take the place of node 3";
@@ -184,4 +186,36 @@ fn with_standby(a: &Arena, name: &str, statements: &str) -> Result<(Cluster, Ser
     standby.configure(&[("port".to_owned(), port.to_string())])?;
     standby.start()?;
     Ok((cluster, standby))
+}
+
+/// Expressions of PL/pgSQL and its COMMIT are no statements to the server.
+fn readers_write_nothing_after_a_promotion(a: &Arena) -> Result<()> {
+    let made = "SELECT lo_from_bytea(70002, 'same'); CREATE SEQUENCE s";
+    let (cluster, standby) = with_standby(a, "readers", made)?;
+    let admin = standby.connect_as(DATABASE, "mtm_admin")?;
+    let blocks = [
+        "WHILE pg_is_in_recovery() LOOP x := pg_sleep(0.01); END LOOP; COMMIT; x := nextval('s')",
+        // Its calls are made ready before the promotion.
+        "LOOP late := NOT pg_is_in_recovery(); x := pg_sleep(0.01);
+           x := CASE WHEN late THEN lo_put(70002, 0, 'DIFF') END; EXIT WHEN late; END LOOP",
+    ];
+    let promoted = std::thread::scope(|scope| {
+        for block in blocks {
+            let conninfo = format!("{} user=sb_owner", standby.conninfo());
+            let sql = format!("DO $$ DECLARE x text; late bool; BEGIN {block}; END $$");
+            scope.spawn(move || Session::open(&conninfo).and_then(|reader| reader.run(&sql)));
+        }
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+        let both =
+            until("both wait", GO_ON_WITHIN, || Ok((admin.one(waiting)? == "2").then_some(())));
+        admin.run("SELECT pg_promote()")?;
+        both
+    });
+    let has = admin.run("SELECT encode(lo_get(70002), 'escape'), is_called FROM s");
+    standby.kill()?;
+    cluster.destroy()?;
+    promoted?;
+    let has = flat(&has?);
+    ensure!(has == "same,f", "the promoted standby has {has}");
+    Ok(())
 }

@@ -14,15 +14,15 @@ use super::describe::{self, Identity, is_comparable};
 use super::effects::Effect;
 use super::local_objects::{is_here_only, is_unused};
 use super::{
-    context, default_rights, expressions, grant_targets, lock_holders, message, owned_objects,
-    tablespace, unannounced,
+    context, default_rights, expressions, grant_targets, granted, lock_holders, message,
+    owned_objects, tablespace, unannounced,
 };
 use crate::pg::catalog::Object;
 use crate::pg::parse::tag;
-use crate::pg::{session, sqlrun};
+use crate::pg::{session, sqlrun, xact};
 use crate::report;
 use crate::rows;
-use crate::transaction::statement_hooks;
+use crate::transaction::{other_databases, statement_hooks};
 use mtm_logrep::changes::{self, Change, Deed, Difference};
 use mtm_node::protocol::Protocol;
 use pgrx::IntoDatum;
@@ -289,6 +289,8 @@ pub(super) unsafe fn compares(
     let statement =
         (travels && !whole && !unsafe { tablespace::only_moves(stmt) }).then(statements)?;
     // SAFETY: the caller's promise.
+    unsafe { granted::watch(stmt) };
+    // SAFETY: the caller's promise.
     for object in unsafe { grant_targets::losing_rights(stmt) } {
         note(statement, object, What::Altered);
     }
@@ -375,8 +377,40 @@ pub(crate) fn announce() {
     let travels =
         NOTED.with_borrow(|noted| noted.travels && noted.by == statement_hooks::transaction());
     if travels && session::writes(Protocol::THIRD) && session::replicates() {
-        message::log(&changes::encode(&take(&[])));
+        let mut changes = take(&[]);
+        changes.extend(in_common_words(granted::take));
+        message::log(&changes::encode(&changes));
+    } else if granted::is_watching()
+        && session::writes(Protocol::THIRD)
+        && other_databases::is_elsewhere()
+    {
+        announce_rights();
     }
+}
+
+/// The kind of an entry that says that a list has nothing but rights: it is from another database.
+const ONLY_RIGHTS: &[u8] = b"only rights";
+
+/// Also if no statement was announced: then the peers refuse what has changed all the same.
+fn announce_rights() {
+    let mut changes = granted::take();
+    if xact::full_xid().is_some() && changes.iter().any(granted::has_changed) {
+        xact::mark_replicable();
+    }
+    if xact::is_marked_replicable() && !changes.is_empty() {
+        changes.push(only_named(
+            Identity { kind: ONLY_RIGHTS.to_vec(), name: Vec::new() },
+            Deed::Altered,
+        ));
+        message::log(&changes::encode(&changes));
+    }
+}
+
+/// Runs `work` so that the server writes names and values as on all nodes.
+fn in_common_words<R>(work: impl FnOnce() -> R) -> R {
+    let quotes: [(&[u8], &[u8]); 2] =
+        [(b"quote_all_identifiers", b"off"), (b"standard_conforming_strings", b"on")];
+    context::with_settings(&[&quotes[..], &context::PLAIN, &context::LITERALS].concat(), work)
 }
 
 /// What was done since the last time, with all names as they are now. What is new gets the rights that it has in the
@@ -416,8 +450,6 @@ fn take(theirs: &[Change]) -> Vec<Change> {
     }
     // SAFETY: inside a transaction: others' changes are read as of now.
     unsafe { pg_sys::AcceptInvalidationMessages() };
-    let quotes: [(&[u8], &[u8]); 2] =
-        [(b"quote_all_identifiers", b"off"), (b"standard_conforming_strings", b"on")];
     let describe_all = || {
         for ((class, oid), (deed, by)) in objects {
             let (class, oid) = (class.into(), oid.into());
@@ -439,9 +471,7 @@ fn take(theirs: &[Change]) -> Vec<Change> {
         }
     };
     // The server reads rules by a query.
-    context::with_settings(&[&quotes[..], &context::PLAIN, &context::LITERALS].concat(), || {
-        sqlrun::with_snapshot(describe_all)
-    });
+    in_common_words(|| sqlrun::with_snapshot(describe_all));
     changes
 }
 
@@ -476,6 +506,13 @@ pub(super) fn apply(payload: &[u8], has_called: bool) {
         );
     });
     message::log(payload);
+    let rights: Vec<Change> = theirs.extract_if(.., |one| granted::is_of_rights(one)).collect();
+    if let Some((what, detail)) = in_common_words(|| granted::follow(&rights)) {
+        refuse(concurrent_changes(&what), &detail);
+    }
+    if theirs.iter().any(|change| change.kind == ONLY_RIGHTS) {
+        return;
+    }
     theirs.sort_unstable();
     let mut here = take(&theirs);
     let unused = noted(|noted| std::mem::take(&mut noted.unused));
@@ -491,18 +528,25 @@ pub(super) fn apply(payload: &[u8], has_called: bool) {
     }
     let Some(difference) = changes::difference(&mut theirs, &mut here) else { return };
     let (message, detail) = describe(difference);
+    // An index that is out of use is this node's alone.
+    if !(applying::replays() && rows::has_given_up()) {
+        refuse(message, &detail);
+    }
+}
+
+fn concurrent_changes(what: &str) -> String {
+    format!("could not serialize access due to concurrent changes of {what}")
+}
+
+/// An ERROR for a difference; a warning if the others have committed the transaction.
+fn refuse(message: String, detail: &str) {
     if applying::replays() {
-        // An index that is out of use is this node's alone.
-        if rows::has_given_up() {
-            return;
-        }
-        // The others have committed it.
-        return report::warning(message, &detail, "Compare the nodes with mtm.compare().");
+        return report::warning(message, detail, "Compare the nodes with mtm.compare().");
     }
     report::error(
         PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
         message,
-        &detail,
+        detail,
         "Retry the transaction. If it fails again, the definitions on the nodes differ.",
     );
 }
@@ -537,8 +581,7 @@ fn describe(difference: Difference<'_>) -> (String, String) {
         };
         (format!("{} {}", text(&change.kind), text(&change.identity)), deed)
     };
-    let message =
-        |what: &str| format!("could not serialize access due to concurrent changes of {what}");
+    let message = concurrent_changes;
     match difference {
         Difference::OnlyThere(change) => {
             let (what, deed) = named(change);

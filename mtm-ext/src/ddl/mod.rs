@@ -26,6 +26,7 @@ macro_rules! known_from_library {
 
 pub(crate) use known_from_library;
 
+mod acl;
 mod add_column_default;
 mod apply;
 mod applying;
@@ -53,6 +54,7 @@ mod from_current;
 mod generated_names;
 mod grant;
 mod grant_targets;
+mod granted;
 mod harmless_look;
 mod hash_partitions;
 mod if_exists;

@@ -2,7 +2,7 @@
 //! database itself. People execute them in any database (`createuser` in `postgres`), and they concern every node.
 
 use super::local_statements::{Reach, is_other_database, reach};
-use super::{capture, drop_owned, if_exists, passwords, text_checks};
+use super::{capture, drop_owned, granted, if_exists, passwords, text_checks};
 use crate::pg::parse::{bytes, own_text, tag};
 use crate::pg::{proc, rights, session, shmem, xact};
 use crate::report;
@@ -29,6 +29,10 @@ pub(super) unsafe fn before(
             return None;
         }
         super::lock_holders::lock_renamed_role((*pstmt).utilityStmt);
+        let is_of_all = tag((*pstmt).utilityStmt) == NodeTag::T_DropOwnedStmt;
+        if other_databases::is_elsewhere() && (is_of_all || is_global((*pstmt).utilityStmt)) {
+            granted::watch((*pstmt).utilityStmt);
+        }
         drop_owned::before((*pstmt).utilityStmt);
         if !is_global((*pstmt).utilityStmt) || if_exists::does_nothing((*pstmt).utilityStmt) {
             return None;

@@ -103,6 +103,7 @@ mod schema_waits;
 mod schemas_of_others;
 mod sequences;
 mod settings;
+mod shared_rights;
 mod shares;
 mod shop;
 mod standby;
@@ -226,6 +227,7 @@ const GROUPS: &[&[Check]] = &[
     objects::CHECKS,
     one_node::CHECKS,
     roles::CHECKS,
+    shared_rights::CHECKS,
     rights::CHECKS,
     no_more_rights::CHECKS,
     neighbours::CHECKS,

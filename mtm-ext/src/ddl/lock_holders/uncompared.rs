@@ -1,4 +1,4 @@
-//! Locks between statements whose outcome is not compared before the vote, and those that change what they would do.
+//! Locks between statements whose outcome is not compared before the vote, or only in part, and those that change what they would do.
 
 use crate::pg::parse::{elements, tag};
 use crate::pg::session;

@@ -1,0 +1,81 @@
+//! Rights are the same on all nodes, with their grantors: also those on the database, on settings and on large objects.
+
+use super::arena::Arena;
+use super::checks;
+use super::failing::admin;
+use crate::cluster::Kind;
+use crate::server::DATABASE;
+use crate::session::Session;
+use anyhow::{Result, ensure};
+
+checks!("shared_rights":
+    the_origins_grantor_counts,
+    no_new_difference,
+);
+
+const OF_DATABASE: &str = "SELECT datacl FROM pg_database WHERE datname = current_database()";
+
+fn open(a: &Arena, role: &str, database: &str) -> Result<Session> {
+    let conninfo = a.cluster.node(1)?.conninfo();
+    Ok(Session::open(&format!("{conninfo} user={role} dbname={database}"))?)
+}
+
+/// The server takes the first of a user's roles that may grant, in the order of their OIDs.
+fn the_origins_grantor_counts(a: &Arena) -> Result<()> {
+    let early = a.on(1)?;
+    early.run("BEGIN; CREATE ROLE shr_one")?;
+    a.run(1, "CREATE ROLE shr_two")?;
+    early.run("COMMIT")?;
+    a.run(
+        1,
+        "CREATE ROLE shr_both LOGIN IN ROLE shr_one, shr_two; CREATE ROLE shr_gets;
+         CREATE TABLE shr_table(id int PRIMARY KEY); SELECT lo_create(70001)",
+    )?;
+    let database = format!("CREATE ON DATABASE {DATABASE}");
+    let of_parameter = "SELECT paracl FROM pg_parameter_acl WHERE parname = 'log_lock_waits'";
+    let of_object = "SELECT lomacl FROM pg_largeobject_metadata WHERE oid = 70001";
+    for (right, given_in, rights) in [
+        (&*database, DATABASE, OF_DATABASE),
+        (&*database, "postgres", OF_DATABASE),
+        ("SET ON PARAMETER log_lock_waits", "postgres", of_parameter),
+        ("SELECT ON LARGE OBJECT 70001", DATABASE, of_object),
+        (
+            "SELECT ON shr_table",
+            DATABASE,
+            "SELECT relacl FROM pg_class WHERE relname = 'shr_table'",
+        ),
+    ] {
+        a.run(1, &format!("GRANT {right} TO shr_one, shr_two WITH GRANT OPTION"))?;
+        let user = open(a, "shr_both", given_in)?;
+        for (verb, has) in [("GRANT", true), ("REVOKE", false), ("GRANT", true)] {
+            user.run(&format!("{verb} {right} {} shr_gets", if has { "TO" } else { "FROM" }))?;
+            let now = a.same(rights)?;
+            ensure!(now.contains("shr_gets=") == has, "after {verb} {right}: {now}");
+        }
+        a.run(1, &format!("REVOKE {right} FROM shr_one, shr_two CASCADE"))?;
+    }
+    // Nothing is left that would need them.
+    a.run(1, "DROP ROLE shr_one, shr_two, shr_both, shr_gets")?;
+    a.run(1, "DROP TABLE shr_table; SELECT lo_unlink(70001)").map(drop)
+}
+
+/// Servers may have had other rights on the database before they were nodes. That stops only what would add to it.
+fn no_new_difference(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let right = format!("CREATE ON DATABASE {DATABASE}");
+    a.run(1, "CREATE ROLE sn_gives LOGIN; CREATE ROLE sn_gets; CREATE ROLE sn_other")?;
+    let option = format!("GRANT {right} TO sn_gives WITH GRANT OPTION");
+    admin(a, 1)?.run(&option)?;
+    let gives = format!("GRANT {right} TO sn_gets");
+    for database in [DATABASE, "postgres"] {
+        let refused = open(a, "sn_gives", database)?.refused(&gives)?;
+        ensure!(refused.state == "40001", "in {database}: {refused}");
+    }
+    a.run(2, &format!("GRANT {right} TO sn_other"))?;
+    a.run(1, &option)?;
+    open(a, "sn_gives", DATABASE)?.run(&gives)?;
+    a.run(1, "DROP OWNED BY sn_gives, sn_other; DROP ROLE sn_gives, sn_gets, sn_other")?;
+    a.same(OF_DATABASE).map(drop)
+}

@@ -2,37 +2,18 @@
 //! alone; rights on the replicated one, its owner and rights to settings are the same on all nodes.
 
 use super::effects::Effect;
-use super::{context, emit, mark_replicable};
-use crate::pg::encoding::SqlText;
-use crate::pg::parse::{oids, tag};
+use super::{acl, context, describe, emit, mark_replicable};
+use crate::pg::parse::{bytes, oids, quoted, tag};
 use crate::pg::shmem;
-use crate::pg::spi::Spi;
 use crate::transaction::{other_databases, writes_past_cluster};
 use core::sync::atomic::Ordering;
 use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
-use pgrx::datum::DatumWithOid;
-use pgrx::pg_sys::{self, NodeTag};
-use pgrx::spi;
+use pgrx::pg_sys::{self, NodeTag, Oid};
 use std::cell::RefCell;
-
-const REVOKED: &str = "SELECT DISTINCT format('REVOKE ALL ON %s FROM %I CASCADE', object, rolname)
-     FROM (SELECT format('DATABASE %I', datname), (aclexplode(datacl)).grantee
-             FROM pg_database WHERE oid = $1
-           UNION ALL
-           SELECT format('PARAMETER %I', parname), (aclexplode(paracl)).grantee FROM pg_parameter_acl)
-          granted(object, grantee)
-     JOIN pg_roles r ON r.oid = grantee WHERE r.oid = ANY ($2)
-     UNION ALL SELECT format('REVOKE %I FROM %I GRANTED BY %I CASCADE', r.rolname, m.rolname, g.rolname)
-     FROM pg_auth_members a JOIN pg_roles r ON r.oid = roleid JOIN pg_roles m ON m.oid = member
-     JOIN pg_roles g ON g.oid = grantor
-     WHERE grantor = ANY ($2) AND current_setting('server_version_num')::int >= 160000";
-
-const REASSIGNED: &str = "SELECT format('ALTER DATABASE %I OWNER TO %s', datname, $3::regrole)
-     FROM pg_database WHERE oid = $1";
 
 thread_local! {
     /// What the other nodes are to execute if the running REASSIGN OWNED gives the replicated database away. Whether it
-    /// does only the server can say, when it does: this transaction's snapshot may show a former owner.
+    /// does only the server can say, when it does.
     static REASSIGNING: RefCell<Vec<Statement>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -79,20 +60,19 @@ unsafe fn shared_parts(stmt: *mut pg_sys::Node) -> Vec<Statement> {
         match tag(stmt) {
             NodeTag::T_DropOwnedStmt => {
                 let drop = stmt.cast::<pg_sys::DropOwnedStmt>();
-                (ask(REVOKED, roles((*drop).roles), None), false)
+                (revoked(&roles((*drop).roles)), false)
             }
             NodeTag::T_ReassignOwnedStmt => {
                 let reassign = stmt.cast::<pg_sys::ReassignOwnedStmt>();
                 let new = pg_sys::get_rolespec_oid((*reassign).newrole, false);
                 // Only a superuser may give a database to whom he likes; here the server looks at other rights.
-                (ask(REASSIGNED, roles((*reassign).roles), Some(new)), true)
+                (vec![[b"ALTER ", &database().1[..], b" OWNER TO ", &name(new)].concat()], true)
             }
             _ => return Vec::new(),
         }
     };
-    let texts = texts.unwrap_or_else(|error| pgrx::error!("cannot read the catalogs: {error}"));
-    let statement = |text: SqlText| {
-        let mut one = context::statement(text.0, Rows::Ordinary, Flags::NONE);
+    let statement = |text: Vec<u8>| {
+        let mut one = context::statement(text, Rows::Ordinary, Flags::NONE);
         context::keep_common(&mut one.settings);
         if as_superuser {
             one.session_user = context::bootstrap_superuser();
@@ -105,22 +85,51 @@ unsafe fn shared_parts(stmt: *mut pg_sys::Node) -> Vec<Statement> {
 }
 
 /// The numbers of roles.
-unsafe fn roles(named: *mut pg_sys::List) -> Vec<pg_sys::Oid> {
+unsafe fn roles(named: *mut pg_sys::List) -> Vec<Oid> {
     // SAFETY: a list of RoleSpec nodes; the result is one of numbers.
     unsafe { oids(pg_sys::roleSpecsToIds(named)) }
 }
 
-/// Texts of statements for the replicated database, these roles and a new owner.
-fn ask(
-    query: &str,
-    roles: Vec<pg_sys::Oid>,
-    new: Option<pg_sys::Oid>,
-) -> Result<Vec<SqlText>, spi::Error> {
-    let replicated = pg_sys::Oid::from(shmem::header().database.load(Ordering::Relaxed));
-    Spi::connect(|client| {
-        let mut parameters = vec![replicated.into(), roles.into()];
-        parameters.extend(new.map(DatumWithOid::from));
-        let rows = client.select(query, None, &parameters)?;
-        rows.map(|row| row.get::<SqlText>(1).map(Option::unwrap_or_default)).collect()
-    })
+fn name(role: Oid) -> Vec<u8> {
+    quoted(&describe::role(role.into()))
+}
+
+/// The replicated database, and how statements name it.
+fn database() -> (Oid, Vec<u8>) {
+    let replicated = Oid::from(shmem::header().database.load(Ordering::Relaxed));
+    // SAFETY: a cache look-up; NULL or a copy.
+    let name = unsafe { bytes(pg_sys::get_database_name(replicated)) };
+    (replicated, [b"DATABASE ", &quoted(&name)[..]].concat())
+}
+
+/// Statements that take away what DROP OWNED takes from these roles. Like the server this goes by the catalogs as they
+/// are now, not by the transaction's snapshot, and leaves an owner his rights.
+fn revoked(roles: &[Oid]) -> Vec<Vec<u8>> {
+    // SAFETY: inside a transaction; the server does the same whenever it takes a lock.
+    unsafe { pg_sys::AcceptInvalidationMessages() };
+    let (replicated, named) = database();
+    let parameters = acl::parameters().into_iter();
+    let parameters = parameters
+        .map(|(name, oid)| (acl::PARAMETERS, oid, [b"PARAMETER ", &quoted(&name)[..]].concat()));
+    let mut texts = Vec::new();
+    for (class, oid, object) in parameters.chain([(pg_sys::DatabaseRelationId, replicated, named)])
+    {
+        let Some(acl::Acl { owner, items: Some(items), .. }) = acl::read(class, oid) else {
+            continue;
+        };
+        let has =
+            |role: &&Oid| **role != owner && items.iter().any(|item| item.ai_grantee == **role);
+        for role in roles.iter().filter(has) {
+            texts.push(
+                [b"REVOKE ALL ON ", &object[..], b" FROM ", &name(*role), b" CASCADE"].concat(),
+            );
+        }
+    }
+    for one in acl::memberships(None).into_iter().filter(|one| roles.contains(&one.grantor)) {
+        let [role, member, by] = [one.role, one.member, one.grantor].map(name);
+        texts.push(
+            [b"REVOKE ", &role[..], b" FROM ", &member, b" GRANTED BY ", &by, b" CASCADE"].concat(),
+        );
+    }
+    texts
 }

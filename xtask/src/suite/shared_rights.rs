@@ -11,6 +11,7 @@ use anyhow::{Result, ensure};
 checks!("shared_rights":
     the_origins_grantor_counts,
     no_new_difference,
+    drop_owned_in_another_database,
 );
 
 const OF_DATABASE: &str = "SELECT datacl FROM pg_database WHERE datname = current_database()";
@@ -78,4 +79,25 @@ fn no_new_difference(a: &Arena) -> Result<()> {
     open(a, "sn_gives", DATABASE)?.run(&gives)?;
     a.run(1, "DROP OWNED BY sn_gives, sn_other; DROP ROLE sn_gives, sn_gets, sn_other")?;
     a.same(OF_DATABASE).map(drop)
+}
+
+/// The server takes away what is there now, whatever the transaction's snapshot shows, and nothing from an owner.
+fn drop_owned_in_another_database(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE ROLE so_app; CREATE ROLE so_owner LOGIN IN ROLE so_app")?;
+    a.run(1, &format!("ALTER DATABASE {DATABASE} OWNER TO so_owner"))?;
+    let (owner, elsewhere) = (open(a, "so_owner", DATABASE)?, open(a, "so_owner", "postgres")?);
+    let grant = format!("GRANT CREATE ON DATABASE {DATABASE} TO so_app");
+    elsewhere.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")?;
+    owner.run(&grant)?;
+    elsewhere.run("DROP OWNED BY so_app; COMMIT")?;
+    let mut seen = vec![a.same(OF_DATABASE)];
+    owner.run(&format!("REVOKE ALL ON DATABASE {DATABASE} FROM so_app"))?;
+    elsewhere.run("DROP OWNED BY so_owner")?;
+    seen.push(a.same(OF_DATABASE));
+    owner.run(&format!("GRANT ALL ON DATABASE {DATABASE} TO so_owner"))?;
+    a.run(1, &format!("ALTER DATABASE {DATABASE} OWNER TO {DATABASE}"))?;
+    a.run(1, "DROP OWNED BY so_app; DROP ROLE so_app, so_owner")?;
+    let wrong: Vec<_> = seen.into_iter().filter_map(Result::err).collect();
+    ensure!(wrong.is_empty(), "{wrong:#?}");
+    Ok(())
 }

@@ -21,6 +21,7 @@ checks!("ordinary_roles":
     repairs_in_any_session,
     no_database_takes_the_place,
     no_referee_of_theirs,
+    no_table_hides_in_an_extension,
     no_password_is_seen,
 );
 
@@ -290,4 +291,24 @@ fn no_password_is_seen(a: &Arena) -> Result<()> {
     ensure!(seen.is_empty(), "{seen:?}");
     drop(monitor);
     own.cluster.destroy()
+}
+
+/// Who may create an extension may add his tables to it.
+fn no_table_hides_in_an_extension(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        &format!("CREATE ROLE or_hides LOGIN; GRANT CREATE ON DATABASE {DATABASE} TO or_hides"),
+    )?;
+    open(a.cluster.node(1)?, "or_hides", "")?.run(
+        "CREATE EXTENSION referee; CREATE SCHEMA or_hides; CREATE TABLE or_hides.t(id int PRIMARY KEY);
+         ALTER EXTENSION referee ADD TABLE or_hides.t",
+    )?;
+    admin(a, 1)?.run("INSERT INTO or_hides.t VALUES (1)")?;
+    let found = a.ask(1, "SELECT count(*) > 0 FROM mtm.compare('or_hides.t')");
+    a.run(1, "DROP OWNED BY or_hides CASCADE; DROP ROLE or_hides")?;
+    ensure!(found? == "t", "the row of one node is not found");
+    Ok(())
 }

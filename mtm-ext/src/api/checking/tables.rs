@@ -53,13 +53,13 @@ pub fn literal(text: &str) -> String {
 const NO_ROWS: &str = "Rows of unlogged, temporary and foreign tables, and of tables that were made local, \
      stay on their node.";
 
-/// The condition for a relation `c` that does not belong to one of our extensions, whose rows are each node's
-/// own. Users may have tables in the same schemas.
+/// The condition for a relation `c` that does not belong to this extension, whose rows are each node's own. Users
+/// may have tables in its schema, and can add theirs to other extensions, the referee's among them.
 pub const IS_USERS: &str = "NOT EXISTS (SELECT FROM pg_catalog.pg_depend AS d \
      JOIN pg_catalog.pg_extension AS e ON e.oid = d.refobjid \
      WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = c.oid AND d.deptype = 'e' \
        AND d.refclassid = 'pg_catalog.pg_extension'::pg_catalog.regclass \
-       AND e.extname IN ('multimaster', 'referee'))";
+       AND e.extname = 'multimaster')";
 
 /// The replicated tables: all, or `relation` and its partitions.
 pub fn list(own: &mut Session, relation: Option<Oid>) -> Result<Vec<Table>, Failure> {

@@ -3,9 +3,11 @@
 
 use super::checking::definitions::described;
 use super::checking::owner_queries::{self, Answer};
+use super::checking::tables;
 use crate::pg::conn::{Conn, ConnError, Rows};
 use crate::pg::shmem::health::Values;
 use mtm_node::definitions;
+use std::collections::BTreeSet;
 
 /// More differences than these help nobody.
 const MOST: usize = 20;
@@ -29,12 +31,17 @@ const HARMLESS: [&str; 6] = [
 /// Characters of a statement that is proposed.
 const SHORT: usize = 200;
 
-/// Tables whose rows all nodes have.
-const TABLES: &str = "SELECT format('%I.%I', nspname, relname) FROM pg_class AS c \
-     JOIN pg_namespace AS n ON n.oid = relnamespace WHERE relkind = 'r' AND relpersistence = 'p' \
-       AND nspname !~ '^pg_' AND nspname <> 'information_schema' \
-       AND NOT EXISTS (SELECT FROM pg_depend WHERE deptype = 'e' AND objid = c.oid \
-         AND classid = 'pg_class'::regclass) ORDER BY 1";
+/// Tables and materialized views whose rows all nodes have. Those of extensions may have been made local for being
+/// different.
+fn tables() -> String {
+    format!(
+        "SELECT format('%I.%I', n.nspname, c.relname) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+          WHERE {} AND NOT EXISTS (SELECT FROM pg_seclabel
+                  WHERE classoid = 'pg_class'::regclass AND objsubid = 0 AND provider = 'multimaster' AND label = 'local'
+                    AND (objoid = c.oid OR objoid IN (SELECT relid FROM pg_partition_ancestors(c.oid))))",
+        tables::with_rows()
+    )
+}
 
 /// What is not the same, in lines for people.
 #[derive(Debug, Default)]
@@ -149,15 +156,23 @@ fn compare_tables(
     conns: &mut [&mut Conn],
     lines: &mut Vec<String>,
 ) -> Result<(), (usize, ConnError)> {
-    let Some(first) = conns.first_mut() else { return Ok(()) };
-    let tables = first.query(TABLES, &[]).map_err(|error| (1, error))?;
-    for table in tables.into_iter().flatten().flatten() {
+    let names = |rows: Rows| rows.into_iter().flatten().flatten().collect();
+    let all: Vec<BTreeSet<String>> = ask(conns, &tables())?.into_iter().map(names).collect();
+    for table in all.iter().flatten().collect::<BTreeSet<_>>() {
+        // Definitions do not show what belongs to an extension.
+        let first_that = |has| all.iter().position(|own| own.contains(table) == has).map(|i| i + 1);
+        if let Some((has, lacks)) = first_that(true).zip(first_that(false)) {
+            lines.push(format!(
+                "table {table} has rows to compare on node {has} and not on node {lacks}"
+            ));
+            continue;
+        }
         // The server has quoted the name.
         let digest = format!(
             "SELECT count(*), sum(hashtextextended(ROW(t.*)::text COLLATE \"C\", 0)) \
              FROM ONLY {table} AS t"
         );
-        let message = owner_queries::message(Answer::Rows, &table, &digest, Values::Ours);
+        let message = owner_queries::message(Answer::Rows, table, &digest, Values::Ours);
         let digest =
             format!("SAVEPOINT compared; SELECT pg_temp.mtm_read({message}); ROLLBACK TO compared");
         let mut sums = Vec::new();

@@ -21,6 +21,7 @@ checks!("settings":
     every_wrong_setting_at_once,
     written_by_mtmctl,
     peers_that_cannot_be_nodes,
+    views_and_members_that_differ,
     databases_that_differ,
     undone_when_it_fails_late,
     shortfalls_at_start_are_logged,
@@ -73,6 +74,13 @@ impl Trio {
 
     pub(super) fn on(&self, id: usize) -> Result<Session> {
         Ok(self.servers[id - 1].connect()?.patience(Duration::from_secs(60)))
+    }
+
+    /// Gives a server's database to an ordinary role, and opens a session of that.
+    fn owner(&self, id: usize) -> Result<Session> {
+        self.on(id)?
+            .run(&format!("CREATE ROLE own LOGIN; ALTER DATABASE {DATABASE} OWNER TO own"))?;
+        Ok(Session::open(&format!("{} user=own", self.servers[id - 1].conninfo()))?)
     }
 
     fn mend(&self, id: usize, settings: Settings<'_>) -> Result<()> {
@@ -332,6 +340,30 @@ fn peers_that_cannot_be_nodes(a: &Arena) -> Result<()> {
 }
 
 /// What would make the first write fail, or nodes differ for ever, is said at once.
+/// Rows of materialized views count, and those of tables that their owner has added to an extension.
+fn views_and_members_that_differ(a: &Arena) -> Result<()> {
+    if skip(a) {
+        return Ok(());
+    }
+    let trio = Trio::start(a, [&[], &[], &[]])?;
+    for id in 1..=3 {
+        trio.owner(id)?.run(&format!(
+            "CREATE EXTENSION hstore; CREATE TABLE member AS SELECT {id} AS id;
+             ALTER EXTENSION hstore ADD TABLE member;
+             CREATE MATERIALIZED VIEW ports AS SELECT inet_server_port()"
+        ))?;
+    }
+    trio.on(3)?.run("CREATE TABLE more(); ALTER EXTENSION hstore ADD TABLE more")?;
+    says(
+        &trio.refused(&trio.peers())?,
+        &[
+            "table public.member has other rows on node 2",
+            "table public.ports has other rows on node 2",
+            "table public.more has rows to compare on node 3 and not on node 1",
+        ],
+    )
+}
+
 fn databases_that_differ(a: &Arena) -> Result<()> {
     if skip(a) {
         return Ok(());

@@ -61,6 +61,14 @@ pub const IS_USERS: &str = "NOT EXISTS (SELECT FROM pg_catalog.pg_depend AS d \
        AND d.refclassid = 'pg_catalog.pg_extension'::pg_catalog.regclass \
        AND e.extname = 'multimaster')";
 
+/// The condition for a relation `c` that has rows of users, which all nodes have unless it is local.
+pub fn with_rows() -> String {
+    format!(
+        "(c.relkind = 'r' OR c.relkind = 'm' AND c.relispopulated) AND c.relpersistence = 'p'
+         AND c.oid >= 16384 AND {IS_USERS}"
+    )
+}
+
 /// The replicated tables: all, or `relation` and its partitions.
 pub fn list(own: &mut Session, relation: Option<Oid>) -> Result<Vec<Table>, Failure> {
     let which = relation.map_or_else(String::new, |oid| {
@@ -70,9 +78,9 @@ pub fn list(own: &mut Session, relation: Option<Oid>) -> Result<Vec<Table>, Fail
     let rows = own.ask(&format!(
         "SELECT c.oid, format('%I.%I', n.nspname, c.relname), c.relkind = 'm'
            FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-          WHERE (c.relkind = 'r' OR c.relkind = 'm' AND c.relispopulated) AND c.relpersistence = 'p'
-            AND c.oid >= 16384 AND {IS_USERS} {which}
-          ORDER BY 2"
+          WHERE {} {which}
+          ORDER BY 2",
+        with_rows()
     ))?;
     let mut tables = Vec::new();
     for row in rows {

@@ -1,11 +1,13 @@
 //! `mtm.init_cluster`: checks every node, then makes the cluster, or leaves everything as it was.
 //!
 //! 1. Every server is asked what it is ([`requirements`]) and has ([`same_data`]); nothing is written.
-//!    All that is wrong anywhere is reported at once.
+//!    All that is wrong anywhere is reported at once. From the comparison on clients do not write
+//!    ([`init_writers`]).
 //! 2. The extension is created where it is missing, and every node connects to every other one.
 //! 3. Slots; then sequences, replica identities and a pending configuration, in one transaction
 //!    per node; then the nodes take part. Whatever fails on the way is taken back.
 
+use super::init_writers::{self, Held};
 use super::members::connect_to_server;
 use super::same_data;
 use crate::pg::bgworker::{self, Caught};
@@ -27,6 +29,8 @@ struct Node {
     facts: Facts,
     /// Whether we created the extension there.
     created: bool,
+    /// Its writers, unless it is the only one.
+    held: Option<Held>,
 }
 
 /// What is wrong, and what to do about it.
@@ -132,7 +136,8 @@ fn init_cluster(my_conninfo: &str, peers_conninfo: Vec<String>) {
                 ConnError::Server { detail, .. } if !detail.is_empty() => format!("\n{detail}"),
                 _ => String::new(),
             };
-            fail(&format!("node {node}: {error}{detail}"), "")
+            let who = init_writers::in_the_way(&conninfos[node - 1], &error);
+            fail(&format!("node {node}: {error}{detail}{who}"), "")
         }
         Ok(Err(Failure::Problems(problems))) => problems.check(),
         Err(caught) => rethrow(&caught),
@@ -244,18 +249,24 @@ fn check_all(conninfos: &[String]) -> Vec<Node> {
         }
     }
     problems.check();
-    if nodes.len() > 1 {
-        nodes.iter_mut().for_each(await_prepared);
-    }
-    let mut conns: Vec<_> = nodes.iter_mut().map(|node| &mut node.conn).collect();
     let mut harmless = Vec::new();
-    match same_data::differences(&mut conns) {
-        Err((id, error)) => problems.unreachable(id, &error),
+    let compared = hold_writers(&mut nodes).and_then(|()| {
+        let mut conns: Vec<_> = nodes.iter_mut().map(|node| &mut node.conn).collect();
+        same_data::differences(&mut conns)
+    });
+    match compared {
+        Err((id, error)) => match init_writers::in_the_way(&conninfos[id - 1], &error) {
+            who if who.is_empty() => problems.unreachable(id, &error),
+            who => problems.other(format!("node {id}: {error}{who}")),
+        },
         Ok(found) => {
             problems.data = !found.lines.is_empty();
             found.lines.into_iter().for_each(|line| problems.other(line));
             harmless = found.harmless;
         }
+    }
+    if !problems.lines.is_empty() {
+        free_writers(&mut nodes);
     }
     problems.check();
     if !harmless.is_empty() {
@@ -267,6 +278,28 @@ fn check_all(conninfos: &[String]) -> Vec<Node> {
         );
     }
     nodes
+}
+
+/// Lets those finish who write now, and refuses later ones. A single server can differ from no other one.
+fn hold_writers(nodes: &mut [Node]) -> Result<(), (usize, ConnError)> {
+    for node in nodes.iter_mut() {
+        node.conn.query(init_writers::LIMIT_WAITS, &[]).map_err(|error| (node.id, error))?;
+    }
+    if nodes.len() == 1 {
+        return Ok(());
+    }
+    for node in nodes.iter_mut() {
+        init_writers::await_open(node.id, &mut node.conn).map_err(|error| (node.id, error))?;
+        await_prepared(node);
+    }
+    for node in nodes.iter_mut() {
+        node.held = Some(Held::begin(&node.conninfo).map_err(|error| (node.id, error))?);
+    }
+    Ok(())
+}
+
+fn free_writers(nodes: &mut [Node]) {
+    nodes.iter_mut().filter_map(|node| node.held.take()).for_each(Held::end);
 }
 
 /// A new slot waits for prepared transactions of all databases, and does not say so.
@@ -331,7 +364,7 @@ fn ask(id: usize, conninfo: &str) -> Result<Node, Refusal> {
     let rows = conn.query(&requirements::query(), &[])?;
     let facts = rows.first().and_then(|row| Facts::from_row(row));
     let facts = facts.ok_or_else(|| Refusal::Other("unexpected answer".to_owned()))?;
-    Ok(Node { id, conninfo: conninfo.to_owned(), conn, facts, created: false })
+    Ok(Node { id, conninfo: conninfo.to_owned(), conn, facts, created: false, held: None })
 }
 
 /// The stream of changes needs a connection of its own kind.
@@ -478,6 +511,9 @@ fn make(nodes: &mut [Node]) -> Result<Vec<String>, Failure> {
     super::sequences::level(&mut conns).map_err(|(i, error)| Failure::Node(i + 1, error))?;
     let without_key = prepare(nodes)?;
     on_each(nodes, "COMMIT", |_| Vec::new())?;
+    for node in nodes.iter_mut() {
+        node.held.as_mut().map_or(Ok(()), Held::check).map_err(at(node.id))?;
+    }
     on_each(nodes, "SELECT mtm.activate_node()", |_| Vec::new())?;
     Ok(without_key)
 }
@@ -565,6 +601,7 @@ fn undo(nodes: &mut [Node]) {
     all("stop streaming", FREE_SLOTS, |_| true);
     all("drop slots", DROP_SLOTS, |_| true);
     all("drop the extension", "DROP EXTENSION IF EXISTS multimaster", |node| node.created);
+    free_writers(nodes);
 }
 
 /// The extension may not be there yet.

@@ -9,6 +9,7 @@ pub mod generations;
 mod health_report;
 mod init_cluster;
 mod init_steps;
+mod init_writers;
 mod join_node;
 mod join_steps;
 mod leave;

@@ -15,7 +15,7 @@ const MOST: usize = 20;
 /// Values as text do not depend on who asks.
 const SETTINGS: &str = "SET extra_float_digits = 3; SET datestyle = 'ISO, YMD'; \
      SET intervalstyle = 'postgres'; SET timezone = 'UTC'; SET bytea_output = 'hex'; \
-     SET statement_timeout = 0; SET lock_timeout = 0; SET standard_conforming_strings = on; \
+     SET statement_timeout = 0; SET standard_conforming_strings = on; \
      SET quote_all_identifiers = off; SET jit = off";
 
 /// Objects that each server may have otherwise without harm to the cluster, by the beginnings of their names.

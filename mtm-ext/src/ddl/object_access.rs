@@ -76,6 +76,8 @@ extern "C-unwind" fn note(
         crate::transaction::snapshot::before_function(object);
         let setval = [pg_sys::F_SETVAL_REGCLASS_INT8, pg_sys::F_SETVAL_REGCLASS_INT8_BOOL];
         if setval.contains(&object.to_u32()) {
+            // It needs no commit.
+            (callbacks().writes)();
             if replicates() {
                 crate::sequences::refuse_native_setval();
             } else if writes_past_cluster::is_past() {

@@ -229,6 +229,14 @@ pub fn writes() {
     if header.copied.load(Ordering::Acquire) != 0 {
         end_on_promoted();
     }
+    if header.configured.load(Ordering::Acquire) == 0 && is_client() && !xact::pass_gate() {
+        report::error(
+            PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW,
+            "[multimaster] this server takes no writes while it becomes a node",
+            "mtm.init_cluster() is running.",
+            "Try the transaction again when that has ended.",
+        );
+    }
     let is_early = EARLY.get() == Some(statement_hooks::transaction());
     if !is_early {
         EARLY.set(None);

@@ -23,6 +23,7 @@ checks!("settings":
     peers_that_cannot_be_nodes,
     views_and_members_that_differ,
     databases_that_differ,
+    writers_meanwhile,
     undone_when_it_fails_late,
     shortfalls_at_start_are_logged,
     a_node_without_workers_leaves,
@@ -413,6 +414,75 @@ fn databases_that_differ(a: &Arena) -> Result<()> {
     trio.on(2)?.run("UPDATE \"My table\" SET t = 'a' WHERE id = 1")?;
     trio.on(3)?.run("INSERT INTO \"My table\" VALUES (NULL, 2, NULL)")?;
     trio.works()
+}
+
+/// What is committed before the comparison is found, and nothing is committed between that and the cluster.
+fn writers_meanwhile(a: &Arena) -> Result<()> {
+    if skip(a) {
+        return Ok(());
+    }
+    let trio = Trio::start(a, [&[], &[], &[]])?;
+    for id in 1..=3 {
+        trio.on(id)?.run(&format!(
+            "CREATE ROLE writer LOGIN; CREATE TABLE t(id int PRIMARY KEY); CREATE TABLE keyless();
+             GRANT ALL ON t, keyless TO writer; GRANT CREATE ON DATABASE {DATABASE} TO writer;
+             SET ROLE writer; SELECT lo_from_bytea(70003, 'same')"
+        ))?;
+    }
+    let open = || Session::open(&format!("{} user=writer", trio.servers[1].conninfo()));
+    let (writer, reader, watcher, first) = (open()?, open()?, trio.on(2)?, trio.on(1)?);
+    first.run("CREATE EXTENSION multimaster")?;
+    let init = call(&trio.servers[0].conninfo(), &trio.peers());
+    let sees = |what: &str| {
+        let query = format!(
+            "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'mtm_admin' AND ({what})"
+        );
+        until(what, Duration::from_secs(30), || Ok((watcher.one(&query)? != "0").then_some(())))
+    };
+
+    let pid = writer.backend()?;
+    writer.run("BEGIN; INSERT INTO t VALUES (1)")?;
+    let (made, committed) = Arena::both(
+        || first.run(&init),
+        || {
+            sees(
+                "wait_event_type = 'Lock' OR query ~ 'backend_xid' AND query_start > backend_start + '2 s'",
+            )?;
+            anyhow::Ok(writer.run("COMMIT")?)
+        },
+    );
+    committed?;
+    says(
+        &made.err().context("a cluster was made of databases that differ")?,
+        &["public.t has 0 rows"],
+    )?;
+    let said = first.notices().concat();
+    ensure!(said.contains(&format!("process {pid}")), "it has not said for whom it waits: {said}");
+    writer.run("DELETE FROM t")?;
+
+    // The table without a key is altered after the comparison.
+    reader.run("BEGIN; LOCK TABLE keyless IN SHARE MODE")?;
+    let early = open()?;
+    early.run("BEGIN; DECLARE c CURSOR FOR SELECT lo_put(70003, 0, 'DIFF')")?;
+    let (made, refused) = Arena::both(
+        || first.run(&init),
+        || {
+            sees("wait_event = 'relation'")?;
+            let refused =
+                ["INSERT INTO t VALUES (2)", "CREATE SCHEMA s"].map(|sql| writer.refused(sql));
+            writer.run("SELECT FROM t")?;
+            reader.run("COMMIT")?;
+            refused.into_iter().collect::<Result<Vec<_>>>()
+        },
+    );
+    ensure!(refused?.iter().all(|error| error.state == "57P03"), "refused for another reason");
+    made?;
+    until("the same session writes on all nodes", Duration::from_secs(60), || {
+        Ok(writer.run("INSERT INTO t VALUES (3)").ok())
+    })?;
+    let refused = early.refused("FETCH c; COMMIT")?;
+    ensure!(refused.state == "40001", "{refused}");
+    Ok(())
 }
 
 fn wrong_password(trio: &Trio) -> Result<()> {

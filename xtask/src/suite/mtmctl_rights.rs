@@ -17,6 +17,7 @@ checks!("mtmctl_rights":
     settings_of_a_database_do_not_count,
     a_schema_mtm_is_not_the_extension,
     a_schema_mtm_is_not_left_behind,
+    a_move_names_rights_that_stay,
     a_move_names_code_that_would_run,
     rows_are_compared_as_their_owner,
     a_view_is_filled_with_what_its_owner_trusts,
@@ -322,4 +323,24 @@ fn a_view_is_filled_with_what_its_owner_trusts(a: &Arena) -> Result<()> {
     ensure!(filled == "a ctl_owner", "{filled}");
     old.server.destroy()?;
     new.server.destroy()
+}
+
+/// A dump has nothing of the database itself, nor what was added to an extension.
+fn a_move_names_rights_that_stay(a: &Arena) -> Result<()> {
+    let old = Owned::new(a, "ctl-rights")?;
+    old.owner()?.run(&format!(
+        "REVOKE CONNECT ON DATABASE {DATABASE} FROM PUBLIC; GRANT CONNECT ON DATABASE {DATABASE} TO pg_monitor;
+         ALTER DATABASE {DATABASE} CONNECTION LIMIT 50;
+         CREATE EXTENSION hstore; CREATE TABLE added(); ALTER EXTENSION hstore ADD TABLE added"
+    ))?;
+    let words = [
+        "REVOKE CONNECT ON DATABASE ... FROM PUBLIC",
+        "GRANT CONNECT ON DATABASE ... TO pg_monitor",
+        "OWNER TO ctl_owner",
+        "CONNECTION LIMIT 50",
+        "table public.added",
+    ];
+    let said = old.moves(&old, &["--check"], false, &words);
+    old.server.destroy()?;
+    said.map(drop)
 }

@@ -94,6 +94,39 @@ const OLD: &[(Weight, &str)] = &[
          FROM pg_extension WHERE extconfig IS NOT NULL AND extname <> 'multimaster'",
     ),
     (
+        Stays,
+        "SELECT format('table %s with its rows, if it was added to the extension %I by hand', c.oid::regclass, extname) \
+         FROM pg_class AS c JOIN pg_roles AS r ON r.oid = c.relowner \
+         JOIN pg_depend AS d ON d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e' \
+         JOIN pg_extension AS e ON e.oid = d.refobjid \
+         WHERE c.relkind IN ('r', 'p', 'm') AND NOT r.rolsuper AND c.oid <> ALL (coalesce(extconfig, '{}'))",
+    ),
+    (
+        Note,
+        "WITH rights AS (SELECT given, a.* FROM pg_database, \
+           LATERAL (VALUES (true, coalesce(datacl, acldefault('d', datdba))), (false, acldefault('d', datdba))) AS l(given, acl), \
+           aclexplode(acl) AS a WHERE datname = current_database() AND a.grantee <> datdba) \
+         SELECT format('privilege on the database: repeat %s %s ON DATABASE ... %s %s%s there', \
+           CASE WHEN bool_or(given) THEN 'GRANT' ELSE 'REVOKE' END, privilege_type, \
+           CASE WHEN bool_or(given) THEN 'TO' ELSE 'FROM' END, \
+           CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END, \
+           CASE WHEN bool_or(is_grantable) THEN ' WITH GRANT OPTION' END) \
+         FROM rights GROUP BY grantee, privilege_type HAVING bool_or(given) = bool_and(given)",
+    ),
+    (
+        Note,
+        "SELECT format('property of the database: repeat ALTER DATABASE ... %s there', what) \
+         FROM pg_database JOIN pg_roles AS r ON r.oid = datdba, LATERAL (VALUES \
+           (NOT rolsuper, format('OWNER TO %I', rolname)), (datconnlimit >= 0, 'CONNECTION LIMIT ' || datconnlimit) \
+         ) AS p(is_set, what) WHERE datname = current_database() AND is_set",
+    ),
+    (
+        Note,
+        "SELECT format('privileges on the setting %s: grant them there', setting) \
+         FROM (SELECT (pg_identify_object(classid, objid, 0)).identity FROM pg_shdepend WHERE classid = 6243) AS p(setting) \
+         GROUP BY setting",
+    ),
+    (
         Note,
         "SELECT format('setting of the database: repeat ALTER DATABASE ... SET %s there', setting) \
          FROM pg_db_role_setting, unnest(setconfig) AS s(setting) \

@@ -289,7 +289,7 @@ pub(super) unsafe fn compares(
     let statement =
         (travels && !whole && !unsafe { tablespace::only_moves(stmt) }).then(statements)?;
     // SAFETY: the caller's promise.
-    unsafe { granted::watch(stmt) };
+    unsafe { granted::watch(stmt, &|| grant_targets::objects(stmt)) };
     // SAFETY: the caller's promise.
     for object in unsafe { grant_targets::losing_rights(stmt) } {
         note(statement, object, What::Altered);

@@ -6,10 +6,10 @@
 //! Servers may have had other rights on the database and on settings, and other members of roles, before they became nodes.
 //! Of these, and of large objects, only the rights are compared that have changed on one of the two.
 
+use super::acl;
 use super::describe::{self, Identity, is_comparable};
 use super::local_objects::is_here_only;
 use super::local_statements::is_other_database;
-use super::{acl, grant_targets};
 use crate::pg::catalog::{Object, PAGES};
 use crate::pg::parse::{bytes, c_text, elements, strings, tag};
 use crate::pg::{rights, shmem};
@@ -244,13 +244,16 @@ fn role(name: &[u8]) -> Oid {
     unsafe { pg_sys::get_role_oid(name.as_ptr(), true) }
 }
 
-/// Before a statement that the peers execute, here or there: notes the rights that it may change.
+type Targets<'a> = &'a dyn Fn() -> Vec<(Oid, Oid)>;
+
+/// Before a statement that the peers execute, here or there: notes the rights that it may change. `targets` finds the
+/// objects of a GRANT that are in this database.
 ///
 /// # Safety
 /// `stmt` is a utility statement that is about to run.
-pub(super) unsafe fn watch(stmt: *const pg_sys::Node) {
+pub(super) unsafe fn watch(stmt: *const pg_sys::Node, targets: Targets<'_>) {
     // SAFETY: the caller's promise.
-    let subjects = unsafe { subjects(stmt) };
+    let subjects = unsafe { subjects(stmt, targets) };
     if subjects.is_empty() {
         return;
     }
@@ -279,7 +282,7 @@ fn look_anew() {
 
 /// # Safety
 /// As [`watch`].
-unsafe fn subjects(stmt: *const pg_sys::Node) -> Vec<Subject> {
+unsafe fn subjects(stmt: *const pg_sys::Node, targets: Targets<'_>) -> Vec<Subject> {
     // SAFETY: each arm reads the node as what its tag says, and its lists as the parser made them; look-ups that give 0 for
     // what is missing.
     unsafe {
@@ -292,7 +295,7 @@ unsafe fn subjects(stmt: *const pg_sys::Node) -> Vec<Subject> {
         };
         let of_role = |role: Oid| Subject::Role(role.to_u32());
         match tag(stmt) {
-            NodeTag::T_GrantStmt => granted(stmt.cast()),
+            NodeTag::T_GrantStmt => granted(stmt.cast(), targets),
             NodeTag::T_GrantRoleStmt => {
                 let named = elements::<pg_sys::AccessPriv>(
                     (*stmt.cast::<pg_sys::GrantRoleStmt>()).granted_roles,
@@ -333,7 +336,7 @@ unsafe fn subjects(stmt: *const pg_sys::Node) -> Vec<Subject> {
 
 /// # Safety
 /// `stmt` is a GRANT or REVOKE that is about to run.
-unsafe fn granted(stmt: *const pg_sys::GrantStmt) -> Vec<Subject> {
+unsafe fn granted(stmt: *const pg_sys::GrantStmt, targets: Targets<'_>) -> Vec<Subject> {
     // SAFETY: the caller's promise; the parser made the objects for their kind, and converted names are copies.
     unsafe {
         let objects = (*stmt).objects;
@@ -359,7 +362,7 @@ unsafe fn granted(stmt: *const pg_sys::GrantStmt) -> Vec<Subject> {
             _ if pg_sys::superuser() => Vec::new(),
             _ => {
                 let user = rights::User::current().role();
-                let mut all = grant_targets::objects(stmt.cast());
+                let mut all = targets();
                 all.retain(|(class, oid)| {
                     is_comparable(*class)
                         && acl::read(*class, *oid).is_some_and(|acl| acl.owner != user)

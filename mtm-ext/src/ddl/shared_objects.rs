@@ -31,7 +31,7 @@ pub(super) unsafe fn before(
         super::lock_holders::lock_renamed_role((*pstmt).utilityStmt);
         let is_of_all = tag((*pstmt).utilityStmt) == NodeTag::T_DropOwnedStmt;
         if other_databases::is_elsewhere() && (is_of_all || is_global((*pstmt).utilityStmt)) {
-            granted::watch((*pstmt).utilityStmt);
+            granted::watch((*pstmt).utilityStmt, &Vec::new);
         }
         drop_owned::before((*pstmt).utilityStmt);
         if !is_global((*pstmt).utilityStmt) || if_exists::does_nothing((*pstmt).utilityStmt) {

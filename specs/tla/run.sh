@@ -30,10 +30,10 @@ fetch_jar() {
 header() { sed -n "s/^\\\\\\* $1: *//p" "$2" | head -n 1; }
 
 # What decides the outcome of a configuration: the modules and what it says itself, without comments.
-# No other module uses Numbers, whose configurations are always run, or Readers, which uses none.
+# No other module uses Numbers or SharedVotes, whose configurations are always run, or Readers, which uses none.
 digest() (
   LC_ALL=C
-  GLOBIGNORE=$here/Numbers.tla:$here/Readers.tla
+  GLOBIGNORE=$here/Numbers.tla:$here/SharedVotes.tla:$here/Readers.tla
   modules=("$here"/*.tla)
   [ "$(header Module "$here/configs/$1.cfg")" != Readers ] || modules=("$here/Readers.tla")
   cat "${modules[@]}" "$here/configs/$1.cfg" |

@@ -27,6 +27,9 @@ use crate::transaction::prepared::Work;
 
 /// How many tables are kept open at a time.
 const OPEN_MAX: usize = 32;
+/// How many new rows of one table are stored together at most, and from how many on that is worth it.
+const BATCH_MAX: usize = 256;
+const BATCH_MIN: usize = 4;
 
 /// Applies blobs of row messages, one transaction after the other.
 ///
@@ -152,8 +155,16 @@ impl Applier {
     /// PostgreSQL does. Foreign keys and deferrable constraints are for [`Self::finish`].
     pub fn apply(&mut self, part: &[u8], ddl: &mut dyn FnMut(&[u8])) {
         let mut reader = RowReader::resume(part, self.described.len() as u32);
+        // New rows of one table that have followed each other, and are not stored yet.
+        let (mut batch_of, mut batch) = (0, Vec::new());
         while let Some(step) = reader.step() {
-            let message = match step.unwrap_or_else(|e| error::malformed(&e)) {
+            let step = step.unwrap_or_else(|e| error::malformed(&e));
+            let goes_on = matches!(step, Step::Message(RowMessage::Insert { table, .. }) if table == batch_of);
+            if !goes_on || batch.len() == BATCH_MAX {
+                self.insert_all(batch_of, &batch);
+                batch.clear();
+            }
+            let message = match step {
                 Step::Message(message) => message,
                 _ if self.skip => continue,
                 Step::Move { table, old } => {
@@ -174,7 +185,10 @@ impl Applier {
                 RowMessage::Relation(relation) => self.described.push(relation.bytes().into()),
                 RowMessage::Subxact(subxid) => self.skip = !self.counts(subxid),
                 _ if self.skip => {}
-                RowMessage::Insert { table, new } => self.insert(table, &new),
+                RowMessage::Insert { table, new } => {
+                    batch_of = table;
+                    batch.push(new);
+                }
                 RowMessage::Update { table, old, new } => self.update(table, old, &new),
                 RowMessage::Delete { table, old } => self.delete(table, old, false),
                 RowMessage::Truncate { tables, cascade: _, restart } => {
@@ -205,6 +219,7 @@ impl Applier {
                 }
             }
         }
+        self.insert_all(batch_of, &batch);
         self.settle();
     }
 
@@ -279,6 +294,30 @@ impl Applier {
         for (_, open) in self.open.drain(..) {
             open.close();
         }
+    }
+
+    /// Inserts rows of one table: together, as COPY does, if nobody can look at the table in between.
+    fn insert_all(&mut self, table: u32, rows: &[Tuple<'_>]) {
+        let Some((first, rest)) = rows.split_first() else { return };
+        self.insert(table, first);
+        let takes_batches = self.open.last().is_some_and(|(_, open)| open.takes_batches());
+        if rest.len() < BATCH_MIN || !takes_batches {
+            return rest.iter().for_each(|new| self.insert(table, new));
+        }
+        let mut open = self.row_begins(table);
+        let mut slots = open.batch(rest.len());
+        // SAFETY: as COPY FROM does, on an open table of this transaction; the slots are its own.
+        unsafe {
+            for (new, slot) in rest.iter().zip(&slots) {
+                self.store(&open, table, new, None, *slot);
+            }
+            change::insert_batch(&open, &mut slots, &mut self.pending);
+            for slot in slots {
+                self.changed.row(open.rel, open.key, slot);
+                pg_sys::ExecClearTuple(slot);
+            }
+        }
+        self.row_ends(table, open);
     }
 
     fn insert(&mut self, table: u32, new: &Tuple<'_>) {

@@ -37,6 +37,35 @@ pub(super) unsafe fn insert(open: &Open, pending: &mut Pending) {
         let slot = open.remote;
         complete(open, slot, pg_sys::CmdType::CMD_INSERT);
         pg_sys::simple_table_tuple_insert(open.rel, slot);
+        inserted(open, slot, pending);
+    }
+}
+
+/// Inserts the rows in these slots, with one record in the log for each page that they fill.
+///
+/// # Safety
+/// As [`insert`], in a table that [takes batches](Open::takes_batches).
+pub(super) unsafe fn insert_batch(
+    open: &Open,
+    slots: &mut [*mut pg_sys::TupleTableSlot],
+    pending: &mut Pending,
+) {
+    // SAFETY: the caller's promise. What the server leaves of its copies is in the row's memory.
+    unsafe {
+        let (count, command) = (slots.len() as i32, pg_sys::GetCurrentCommandId(true));
+        let no_state = core::ptr::null_mut();
+        pg_sys::table_multi_insert(open.rel, slots.as_mut_ptr(), count, command, 0, no_state);
+        for slot in slots {
+            inserted(open, *slot, pending);
+        }
+    }
+}
+
+/// # Safety
+/// The slot's row has just been stored.
+unsafe fn inserted(open: &Open, slot: *mut pg_sys::TupleTableSlot, pending: &mut Pending) {
+    // SAFETY: the caller's promise.
+    unsafe {
         keyless_scan::written(open.rel, slot);
         let recheck = index_entries(open, slot, None);
         pending.inserted(open, slot, recheck);

@@ -41,6 +41,8 @@ pub(super) struct Open {
     pub(super) user: User,
     /// The settings to go on with after the row, if functions of users may be called for it.
     pub(super) settings: Option<Settings>,
+    /// For rows that are stored together; made when they are needed.
+    batch: Vec<*mut pg_sys::TupleTableSlot>,
     context: pg_sys::MemoryContext,
 }
 
@@ -96,6 +98,7 @@ impl Open {
                 before,
                 user: User::current(),
                 settings: None,
+                batch: Vec::new(),
                 context,
             })
         }
@@ -116,6 +119,27 @@ impl Open {
             }
             pg_sys::MemoryContextSwitchTo(before);
         }
+    }
+
+    /// Whether new rows may be stored together. A user's function would see rows that came after its own, and
+    /// those who read the log for large objects know single rows only.
+    pub(super) fn takes_batches(&self) -> bool {
+        // SAFETY: the table is open.
+        !self.calls && !super::types::is_built_in(unsafe { (*self.rel).rd_id })
+    }
+
+    /// So many empty slots for rows as they came. Whoever fills them clears them before the row ends.
+    pub(super) fn batch(&mut self, rows: usize) -> Vec<*mut pg_sys::TupleTableSlot> {
+        // SAFETY: the executor state is live, and drops its slots when the table is closed.
+        unsafe {
+            let before = pg_sys::MemoryContextSwitchTo(self.context);
+            let (desc, ops) = ((*self.rel).rd_att, &raw const pg_sys::TTSOpsVirtual);
+            while self.batch.len() < rows {
+                self.batch.push(pg_sys::ExecInitExtraTupleSlot(self.estate, desc, ops));
+            }
+            pg_sys::MemoryContextSwitchTo(before);
+        }
+        self.batch[..rows].to_vec()
     }
 
     /// Memory that is reset after each row.

@@ -5,6 +5,7 @@ use super::checks;
 use super::failover::all_online;
 use crate::cluster::Kind;
 use crate::process;
+use crate::server::DATABASE;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
@@ -13,6 +14,9 @@ use std::time::{Duration, Instant};
 
 checks!("large":
     half_a_million_rows,
+    new_rows_are_stored_together,
+    rows_stored_together_are_checked,
+    rows_stored_together_are_replayed,
     walsenders_read_on,
     small_commits_go_on_meanwhile,
     spilled_transaction,
@@ -83,6 +87,81 @@ fn half_a_million_rows(a: &Arena) -> Result<()> {
         .patience(Duration::from_secs(180))
         .run("INSERT INTO l_half SELECT g, 'row ' || g FROM generate_series(1, 500000) g")?;
     a.expect("SELECT count(*), sum(id) FROM l_half", "500000,125000250000")
+}
+
+/// A record for each row would be as much log as the origin has, which each stream reads.
+fn new_rows_are_stored_together(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE TABLE l_together(id int)")?;
+    let place = |node| -> Result<u64> {
+        Ok(a.ask(node, "SELECT pg_current_wal_insert_lsn() - '0/0'")?.parse()?)
+    };
+    let before = (place(1)?, place(2)?);
+    a.run(1, "INSERT INTO l_together SELECT generate_series(1, 50000)")?;
+    a.expect("SELECT count(*), sum(id) FROM l_together", "50000,1250025000")?;
+    let (origin, peer) = (place(1)? - before.0, place(2)? - before.1);
+    ensure!(peer * 2 < origin, "the origin has written {origin} bytes, a peer {peer}");
+    Ok(())
+}
+
+/// Each of them has its index entries, and its checks against rows that its origin does not know yet.
+fn rows_stored_together_are_checked(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE TABLE l_parent(id int PRIMARY KEY);
+         CREATE TABLE l_child(id int PRIMARY KEY, late int UNIQUE DEFERRABLE, parent int REFERENCES l_parent);
+         INSERT INTO l_parent SELECT generate_series(1, 600)",
+    )?;
+    let rivals = [
+        ("INSERT INTO l_child VALUES (300, 0, NULL)", "23505"),
+        ("INSERT INTO l_child VALUES (0, 300, NULL)", "23505"),
+        ("DELETE FROM l_parent WHERE id = 300", "23503"),
+    ];
+    // What node 2 alone has written stands for a commit that has come between.
+    let alone = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?;
+    for (rival, sqlstate) in rivals {
+        alone.run(rival)?;
+        let all = "INSERT INTO l_child SELECT g, g, g FROM generate_series(1, 600) g";
+        let refusal = a.by_votes(1)?.refused(&format!("BEGIN; {all}; COMMIT"));
+        alone
+            .run("DELETE FROM l_child; INSERT INTO l_parent VALUES (300) ON CONFLICT DO NOTHING")?;
+        let refusal = refusal?;
+        ensure!([sqlstate, "40001"].contains(&refusal.state.as_str()), "{rival}: {refusal}");
+    }
+    a.expect("SELECT count(*) FROM l_child", "0")
+}
+
+/// Whichever node is the donor has applied a part of them, and its log has these as pages of rows.
+fn rows_stored_together_are_replayed(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE TABLE l_pages(node int, gone int, n int, v text); ALTER TABLE l_pages DROP gone;
+         ALTER TABLE l_pages ALTER v SET STORAGE EXTERNAL",
+    )?;
+    let value = "CASE n % 50 WHEN 0 THEN repeat(n::text, 3000) WHEN 1 THEN NULL ELSE n::text END";
+    a.cluster.node(3)?.stop()?;
+    let written = [1, 2].into_iter().try_for_each(|node| {
+        let insert = format!("INSERT INTO l_pages SELECT {node}, n, {value} FROM generate_series");
+        let write = format!(
+            "BEGIN; DELETE FROM l_pages WHERE node = {node}; {insert}(1, 700) n;
+             SAVEPOINT s; {insert}(701, 1400) n; ROLLBACK TO s;
+             DELETE FROM l_pages WHERE node = {node} AND n % 7 = 0; COMMIT"
+        );
+        until("the others go on", Duration::from_secs(60), || a.run(node, &write).map(|_| Some(())))
+    });
+    a.cluster.node(3)?.start()?;
+    all_online(a)?;
+    written?;
+    let right = format!("count(*) FILTER (WHERE v IS NOT DISTINCT FROM {value})");
+    a.expect(&format!("SELECT count(*), {right}, sum(n) FROM l_pages"), "1200,1200,420000")
 }
 
 /// Peers read what they have applied once per stream, and have nothing to send of it. Looking for

@@ -1,7 +1,6 @@
 //! Writes past the cluster, on one node only: what a session with `application_name = mtm_admin` writes stays on
 //! this node, and the nodes differ from then on. Reading so is everybody's right, writing is not.
 
-use super::other_databases;
 use crate::pg::{parse, rights, session, shmem, xact};
 use crate::report;
 use core::cell::Cell;
@@ -105,14 +104,6 @@ pub fn writes() {
             format!("multimaster: role \"{role}\" writes on this node only, as mtm_admin"),
             "Run SELECT * FROM mtm.compare() afterwards: it shows where the nodes differ.",
         );
-    }
-}
-
-/// At the end of a transaction in another database: what it has said for the other nodes stays here if the session has
-/// taken the name since.
-pub(super) fn check_renamed() {
-    if xact::is_marked_replicable() && other_databases::is_other_database() && session::is_admin() {
-        writes();
     }
 }
 

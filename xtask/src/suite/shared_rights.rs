@@ -95,8 +95,7 @@ fn drop_owned_in_another_database(a: &Arena) -> Result<()> {
     elsewhere.run("DROP OWNED BY so_owner")?;
     seen.push(a.same(OF_DATABASE));
     owner.run(&format!("GRANT ALL ON DATABASE {DATABASE} TO so_owner"))?;
-    // Refused or not, it is not for one node.
-    let _ = elsewhere.run(&format!("BEGIN; {grant}; SET application_name = mtm_admin; COMMIT"));
+    elsewhere.run(&format!("BEGIN; {grant}; SET application_name = mtm_admin; COMMIT"))?;
     seen.push(a.same(OF_DATABASE));
     a.run(1, &format!("ALTER DATABASE {DATABASE} OWNER TO {DATABASE}"))?;
     a.run(1, "DROP OWNED BY so_app; DROP ROLE so_app, so_owner")?;

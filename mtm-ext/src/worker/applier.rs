@@ -168,8 +168,8 @@ fn is_prepared(state: &mut NodeState, gid: &Gid) -> bool {
     }
 }
 
-/// Applies small transactions in the receiver's own process while there is no other work: that
-/// saves waking a worker, twice. What would make the receiver wait goes to a worker after all.
+/// Applies small transactions in the receiver's own process, one at a time: that saves waking a
+/// worker, twice, and the sender for its vote. What would make the receiver wait goes to a worker after all.
 pub struct InPlace {
     applier: Applier,
     /// Until when to leave it to workers: a transaction took too long.

@@ -611,11 +611,15 @@ fn while_all_workers_are_busy(a: &Arena) -> Result<()> {
     let own = Arena::new(a.cluster.beside("busy", Kind::Multimaster, 2, &set)?);
     own.run(
         1,
-        "CREATE TABLE x_busy(id int PRIMARY KEY, v int); INSERT INTO x_busy VALUES (1, 0), (2, 0), (3, 0), (4, 0)",
+        "CREATE TABLE x_busy(id int PRIMARY KEY, v int, pad text); ALTER TABLE x_busy ALTER pad SET STORAGE EXTERNAL;
+         INSERT INTO x_busy VALUES (1, 0), (2, 0), (3, 0), (4, 0)",
     )?;
     let update = |node: usize, row: usize| -> Result<Session> {
         let session = own.by_votes(node)?.patience(WITHIN);
-        session.run(&format!("BEGIN; UPDATE x_busy SET v = v + 1 WHERE id = {row}"))?;
+        // Those that are to queue are too large for the receiver itself.
+        let pad = "CASE WHEN id > 2 THEN repeat('x', 9000) END";
+        session
+            .run(&format!("BEGIN; UPDATE x_busy SET v = v + 1, pad = {pad} WHERE id = {row}"))?;
         Ok(session)
     };
     let commit = |[one, two]: &[Session; 2]| -> [Result<(), SqlError>; 2] {

@@ -86,16 +86,17 @@ fn refuse_for(gid: Gid, why: Caught) {
 }
 
 impl Receiver {
-    /// Applies the only transaction there is, if that is all that is to be done.
+    /// Applies the newest transaction, unless this process keeps one open, or an older one finds no worker.
     pub(super) fn apply_in_place(&mut self) {
-        let keeping = open_transactions::is_keeping();
-        if keeping || self.waiting.len() != 1 || self.workers.values().any(|w| w.busy.is_some()) {
+        if open_transactions::is_keeping() {
             return;
         }
-        if let Some(task) = self.waiting.pop_front()
-            && !self.in_place.try_apply(self.origin, &task.bytes)
-        {
-            self.waiting.push_front(task);
+        let Some(task) = self.waiting.pop_back() else { return };
+        if !self.waiting.is_empty() {
+            self.hand_out();
+        }
+        if !self.waiting.is_empty() || !self.in_place.try_apply(self.origin, &task.bytes) {
+            self.waiting.push_back(task);
         }
     }
 

@@ -180,7 +180,9 @@ pub struct InPlace {
 const PATIENCE: &core::ffi::CStr = c"2ms";
 /// A transaction that keeps the receiver for longer sends the next ones to workers ...
 const SLOW_US: u64 = 5_000;
-/// ... for so long.
+/// ... for so many times as long ...
+const PAUSE_FACTOR: u64 = 10;
+/// ... and at most for so long.
 const PAUSE_US: u64 = 1_000_000;
 /// One that calls functions of users does so for this long: the next may do that, too.
 const FUNCTIONS_US: u64 = 100_000;
@@ -247,8 +249,10 @@ impl InPlace {
         if function_rights::has_left_functions() {
             self.not_before = end.plus_us(FUNCTIONS_US);
         }
-        if end.since(start) > SLOW_US {
-            self.not_before = end.plus_us(PAUSE_US);
+        // A worker would have waited for the same disk.
+        let took = end.since(start).saturating_sub(open_transactions::take_flush_us());
+        if took > SLOW_US {
+            self.not_before = self.not_before.max(end.plus_us(PAUSE_US.min(took * PAUSE_FACTOR)));
         }
         bgworker::report_statistics();
         bgworker::report_idle();

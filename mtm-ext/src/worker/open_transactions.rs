@@ -32,6 +32,8 @@ const SOON_US: u64 = 20_000;
 thread_local! {
     /// The transaction that this process keeps open, and since when.
     static KEPT: Cell<Option<(Gid, Instant)>> = const { Cell::new(None) };
+    /// See [`take_flush_us`].
+    static FLUSH_US: Cell<u64> = const { Cell::new(0) };
     /// Since when the sender has news of commits from this process, and was not woken for them.
     static UNSENT: Cell<Option<Instant>> = const { Cell::new(None) };
     /// What sessions that listen hear when it is committed.
@@ -56,9 +58,17 @@ pub fn check(gid: &Gid) {
 /// Writes the promise, durably. Within the transaction, which is to stay open from here on.
 pub fn promise(gid: &Gid, rows: &[u8], notifications: Notifications) {
     let xid = xact::full_xid().map_or(0, |xid| xid.short());
-    flush(LogRecord::Open(gid, xid, rows).write());
+    let (end, written) = (LogRecord::Open(gid, xid, rows).write(), proc::now());
+    flush(end);
+    let durable = proc::now();
+    FLUSH_US.set(durable.since(written));
     NOTIFICATIONS.set(notifications);
-    KEPT.set(Some((*gid, proc::now())));
+    KEPT.set(Some((*gid, durable)));
+}
+
+/// For how many microseconds the last promise has waited for the disk; 0 if that was asked before.
+pub fn take_flush_us() -> u64 {
+    FLUSH_US.take()
 }
 
 fn flush(end: Lsn) {

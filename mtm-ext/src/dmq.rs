@@ -54,7 +54,9 @@ pub fn send_peer(nodes: NodeSet, message: &PeerMessage) {
 /// The same for the outcome of one of this node's own transactions.
 pub fn send_outcome(nodes: NodeSet, message: &Wire<'_>) {
     let bytes = encoded(message);
-    send_bytes(nodes.iter().filter(|node| !offer(*node, &bytes)).collect(), &bytes);
+    // Whose vote has just come by this process is answered by it.
+    let left = nodes.iter().filter(|node| !reply(*node, &bytes) && !offer(*node, &bytes));
+    send_bytes(left.collect(), &bytes);
 }
 
 /// The same for a message that nobody waits for: it leaves with the sender's next one, or when that is woken.

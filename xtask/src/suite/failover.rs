@@ -251,7 +251,7 @@ fn origin_killed_in_commit(a: &Arena) -> Result<()> {
     };
     let (report, settled) = under_load(a, &plan, |load| {
         load.goes_on(&[1], 200, GO_ON_WITHIN)?;
-        let before = a.ask(2, "SELECT max(num) FROM mtm.generations")?;
+        let before = a.ask(2, "SELECT coalesce(max(num), 1) FROM mtm.generations")?;
         // Beside the kill, which waits until the system has taken note of each process' end.
         let (killed, (two, three)) = Arena::both(
             || a.cluster.node(1)?.kill(),

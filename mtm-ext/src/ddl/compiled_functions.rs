@@ -239,10 +239,18 @@ pub(super) fn called(function: Oid) {
     if function.to_u32() >= pg_sys::FirstNormalObjectId
         && xact::is_applying()
         && applying::execution() != Execution::Nothing
+        && !sets_missing_value(function)
     {
         // Whatever it leaves here is not for the next user.
         applying::note_session();
     }
+}
+
+/// Whether it is our own that follows most ADD COLUMN. It leaves nothing, and only superusers write functions in C.
+fn sets_missing_value(function: Oid) -> bool {
+    // SAFETY: a cache look-up inside a transaction; NULL or a copy.
+    let name = unsafe { crate::pg::parse::bytes(pg_sys::get_func_name(function)) };
+    name == b"set_missing_value" && kind(function) == Kind::Server
 }
 
 /// An index reaches any of the server's functions through the check of a domain. Questions of ours have none of his.

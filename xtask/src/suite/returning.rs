@@ -42,7 +42,7 @@ fn no_session_is_shared(a: &Arena) -> Result<()> {
     }
     let session = owner(a, "ret_caller")?;
     session.run(
-        "CREATE TABLE found(id int PRIMARY KEY, n bigint);
+        "CREATE TABLE found(id int PRIMARY KEY, n bigint); CREATE TABLE wide(id int PRIMARY KEY);
          CREATE FUNCTION f(i int) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
            INSERT INTO found SELECT i, count(*) FROM pg_prepared_statements WHERE name LIKE 'ret%';
            EXECUTE format('PREPARE ret_%s AS SELECT 1', i);
@@ -57,6 +57,7 @@ fn no_session_is_shared(a: &Arena) -> Result<()> {
             for i in round * CALLS..(round + 1) * CALLS {
                 session_of(a, 1, "ret_caller")?.run(&format!("SELECT f({i})"))?;
                 session.run(&format!("CREATE VIEW v{i} AS SELECT 1"))?;
+                session.run(&format!("ALTER TABLE wide ADD c{i} timestamptz DEFAULT now()"))?;
                 session.run("ALTER ROLE CURRENT_USER SET work_mem = '5MB'")?;
             }
             Ok(())

@@ -286,8 +286,13 @@ pub(super) unsafe fn compares(
         Execution::Whole => false,
     };
     // SAFETY: the caller's promise.
-    let statement =
-        (travels && !whole && !unsafe { tablespace::only_moves(stmt) }).then(statements)?;
+    let statement = unsafe {
+        match tag(stmt) {
+            // One within CREATE SCHEMA. Of other parts the server reports what they do.
+            NodeTag::T_GrantStmt if part => super::session::compared()?,
+            _ => (travels && !whole && !tablespace::only_moves(stmt)).then(statements)?,
+        }
+    };
     // SAFETY: the caller's promise.
     unsafe { granted::watch(stmt, &|| grant_targets::objects(stmt)) };
     // SAFETY: the caller's promise.

@@ -12,6 +12,7 @@ checks!("shared_rights":
     the_origins_grantor_counts,
     no_new_difference,
     drop_owned_in_another_database,
+    granted_within_create_schema,
 );
 
 const OF_DATABASE: &str = "SELECT datacl FROM pg_database WHERE datname = current_database()";
@@ -102,4 +103,25 @@ fn drop_owned_in_another_database(a: &Arena) -> Result<()> {
     let wrong: Vec<_> = seen.into_iter().filter_map(Result::err).collect();
     ensure!(wrong.is_empty(), "{wrong:#?}");
     Ok(())
+}
+
+/// Its names may mean something else on other nodes, as those of a GRANT by itself.
+fn granted_within_create_schema(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = a.on(1)?;
+    session.run(
+        "CREATE ROLE shr_reader; CREATE TABLE shr_hidden(id int PRIMARY KEY); CREATE TEMP TABLE shr_hidden(id int)",
+    )?;
+    let refused =
+        session.refused("CREATE SCHEMA shr_s GRANT SELECT ON shr_hidden TO shr_reader")?;
+    ensure!(refused.state == "40001", "{refused}");
+    session.run(
+        "CREATE SCHEMA shr_s CREATE TABLE t(id int PRIMARY KEY) GRANT SELECT ON t TO shr_reader
+           GRANT INSERT ON public.shr_hidden TO shr_reader",
+    )?;
+    let has = |table, right| format!("has_table_privilege('shr_reader', '{table}', '{right}')");
+    let all = [("shr_s.t", "SELECT"), ("shr_hidden", "INSERT"), ("shr_hidden", "SELECT")];
+    a.expect(&format!("SELECT {}", all.map(|(table, right)| has(table, right)).join(", ")), "t,t,f")
 }

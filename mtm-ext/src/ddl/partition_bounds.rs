@@ -27,6 +27,29 @@ pub(super) unsafe fn are_written(stmt: *const pg_sys::Node) -> bool {
     unsafe { limits(stmt).is_some_and(|(_, spec)| !expressions(spec).is_empty()) }
 }
 
+/// An ERROR if a CREATE SCHEMA makes a partition with such expressions. They may name what it has made before, so they
+/// cannot be computed ahead of it.
+///
+/// # Safety
+/// `stmt` is a utility statement.
+pub(super) unsafe fn refuse_within_schema(stmt: *const pg_sys::Node) {
+    // SAFETY: the node is read as what its tag says; its elements are statements of the parser.
+    let has_some = unsafe {
+        tag(stmt) == NodeTag::T_CreateSchemaStmt
+            && elements::<pg_sys::Node>((*stmt.cast::<pg_sys::CreateSchemaStmt>()).schemaElts)
+                .into_iter()
+                .any(|element| are_written(element))
+    };
+    if has_some {
+        crate::report::error(
+            pgrx::PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+            "cannot replicate expressions in partition bounds within CREATE SCHEMA",
+            "Each node would compute its own.",
+            "Write literals, or create the partition in a statement of its own.",
+        );
+    }
+}
+
 /// Whether they can be computed: there is something to do, and the server understands them. Calls no function but
 /// those that read literals, which check domains.
 ///

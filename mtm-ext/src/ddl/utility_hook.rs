@@ -183,6 +183,10 @@ unsafe extern "C-unwind" fn before(
     // SAFETY: the server's argument.
     let hashed = if origin { unsafe { super::passwords::with_verifier(pstmt) } } else { None };
     let pstmt = hashed.unwrap_or(pstmt);
+    if origin && !derived {
+        // SAFETY: the server's argument.
+        unsafe { partition_bounds::refuse_within_schema((*pstmt).utilityStmt) };
+    }
     let (mut computes, mut unsound) = (false, None);
     // SAFETY: the server's argument.
     if origin && !derived && unsafe { partition_bounds::are_written((*pstmt).utilityStmt) } {

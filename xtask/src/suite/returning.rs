@@ -16,6 +16,7 @@ checks!("returning":
     no_session_is_shared,
     locks_of_prepared_readers,
     a_name_of_another_database,
+    bounds_within_create_schema,
 );
 
 /// Node 3 misses `work`, and is started again.
@@ -120,4 +121,17 @@ fn a_name_of_another_database(a: &Arena) -> Result<()> {
     let says = stays_out(a, 3, &["'user-ret-name' in database \"postgres\""]);
     Session::open(&elsewhere)?.run("ROLLBACK PREPARED 'user-ret-name'")?;
     comes_back(a).and(says)
+}
+
+/// A node that returns can refuse nothing, and would keep the bound that it has computed.
+fn bounds_within_create_schema(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE TABLE ret_parted(k int PRIMARY KEY) PARTITION BY LIST (k)")?;
+    let create = "CREATE SCHEMA ret_parts CREATE TABLE p PARTITION OF ret_parted FOR VALUES IN";
+    let refused = a.on(1)?.refused(&format!("{create} (inet_server_port())"))?;
+    ensure!(refused.state == "0A000", "{refused}");
+    a.run(1, &format!("{create} (-1, 1, '2')"))?;
+    a.expect("SELECT count(*) FROM ret_parts.p", "0")
 }

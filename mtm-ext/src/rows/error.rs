@@ -3,7 +3,7 @@
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys};
 
-use super::{query_as_owner, types};
+use super::{nested_types, query_as_owner, types};
 use crate::pg::encoding::{as_database, as_utf8};
 use crate::pg::parse;
 use crate::pg::shmem::health::Values;
@@ -152,7 +152,8 @@ pub(super) unsafe fn note_missing(
 
 /// The condition that a column has a value, with the operator that an index on it would use. Values of users'
 /// types are compared as text: a literal of one would call its functions already when the query is read, and by
-/// then the table's name may be that of somebody else's table.
+/// then the table's name may be that of somebody else's table. So are names of objects: their literals are other
+/// numbers on each node.
 ///
 /// # Safety
 /// Inside a transaction.
@@ -161,7 +162,11 @@ unsafe fn equals(column: &str, typid: pg_sys::Oid, literal: &[u8]) -> String {
     // SAFETY: catalog look-ups of a type that exists; the server appends to the buffer, which it has made.
     unsafe {
         let known = pg_sys::lookup_type_cache(typid, pg_sys::TYPECACHE_EQ_OPR as i32);
-        if !types::is_built_in(typid) || (*known).eq_opr == pg_sys::InvalidOid {
+        let within = || nested_types::within(typid, |of| nested_types::columns(of));
+        if !types::is_built_in(typid)
+            || (*known).eq_opr == pg_sys::InvalidOid
+            || within().into_iter().any(types::has_own_numbers)
+        {
             return format!("pg_catalog.format('%s', {column}) OPERATOR(pg_catalog.=) {literal}");
         }
         let flags = pg_sys::FORMAT_TYPE_FORCE_QUALIFY | pg_sys::FORMAT_TYPE_TYPEMOD_GIVEN;

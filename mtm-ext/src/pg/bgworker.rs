@@ -268,6 +268,20 @@ unsafe extern "C-unwind" fn stays_off<T: Default>(
     true
 }
 
+/// Runs `work`, which raises no ERROR, with the other `default_toast_compression`; `None` if the server has only one.
+pub fn with_other_compression<R>(work: impl FnOnce() -> R) -> Option<R> {
+    // SAFETY: this process' own description of a setting of this type, whose list ends with an entry without a name.
+    unsafe {
+        let setting = find_setting(c"default_toast_compression")?.cast::<pg_sys::config_enum>();
+        let (variable, methods) = ((*setting).variable, (*setting).options);
+        let mut methods = (0..).map(|at| *methods.add(at)).take_while(|one| !one.name.is_null());
+        let own = variable.replace(methods.find(|one| one.val != *variable)?.val);
+        let result = work();
+        variable.write(own);
+        Some(result)
+    }
+}
+
 /// Settings that nobody can change, as long as this exists.
 pub struct Fixed(Vec<(*mut pg_sys::config_generic, pg_sys::GucContext::Type)>);
 

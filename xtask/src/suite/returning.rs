@@ -3,7 +3,7 @@
 
 use super::arena::Arena;
 use super::checks;
-use super::failing::{all_are_online, said_since, stays_out};
+use super::failing::{admin, all_are_online, said_since, stays_out};
 use super::no_more_rights::session_of;
 use super::on_the_side::owner;
 use crate::cluster::Kind;
@@ -17,6 +17,7 @@ checks!("returning":
     locks_of_prepared_readers,
     a_name_of_another_database,
     bounds_within_create_schema,
+    another_compression,
 );
 
 /// Node 3 misses `work`, and is started again.
@@ -134,4 +135,24 @@ fn bounds_within_create_schema(a: &Arena) -> Result<()> {
     ensure!(refused.state == "0A000", "{refused}");
     a.run(1, &format!("{create} (-1, 1, '2')"))?;
     a.expect("SELECT count(*) FROM ret_parts.p", "0")
+}
+
+/// The value fits into its index with pglz only, and the node returns with lz4 as its default.
+fn another_compression(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster || !a.built_with("--with-lz4")? {
+        return Ok(());
+    }
+    a.run(1, "CREATE TABLE ret_long(id int PRIMARY KEY, v text); CREATE INDEX ON ret_long (v)")?;
+    let insert = "INSERT INTO ret_long SELECT 1, string_agg(chr(97 + (hashint4(g) & 3)), '' ORDER BY g) \
+                  FROM generate_series(1, 5000) g";
+    let refused = a.on(1)?.refused(&format!("SET default_toast_compression = lz4; {insert}"))?;
+    ensure!(refused.state == "54000", "{refused}");
+    a.run(3, "ALTER SYSTEM SET default_toast_compression = lz4")?;
+    let back = missed(a, || a.run(1, insert).map(drop)).and_then(|()| comes_back(a));
+    let admin = admin(a, 3)?;
+    admin.run("ALTER SYSTEM RESET default_toast_compression")?;
+    admin.run("SELECT pg_reload_conf()")?;
+    back?;
+    a.expect("SELECT length(v) FROM ret_long", "5000")?;
+    a.run(1, "DROP TABLE ret_long").map(drop)
 }

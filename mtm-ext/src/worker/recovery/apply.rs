@@ -68,13 +68,24 @@ impl Replay {
         })
     }
 
+    /// As [`Self::once`]. Whether a value fits into an index depends on its compression, and those who have committed it
+    /// may have had another default than this process.
+    fn with_each_compression(&mut self, mut body: impl FnMut(&mut Self)) -> Result<(), Caught> {
+        match self.once(&mut body) {
+            Err(caught) if &caught.sqlstate == b"54000" => {
+                bgworker::with_other_compression(|| self.once(body)).unwrap_or(Err(caught))
+            }
+            result => result,
+        }
+    }
+
     /// What the donor has committed must be committed here. As long as it cannot be, this node
     /// stays out of the cluster and says why.
     pub(super) fn until_done(&mut self, mut body: impl FnMut(&mut Self)) {
         let mut withdrawn = false;
         let (mut tries, mut since) = (0, proc::now());
         let (mut failures, began) = (0, since);
-        while let Err(caught) = self.once(&mut body) {
+        while let Err(caught) = self.with_each_compression(&mut body) {
             // It takes as long each time.
             let exceeded = function_timeout::is_exceeded();
             if exceeded && gives_up_indexes() {

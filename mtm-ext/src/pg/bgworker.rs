@@ -232,15 +232,16 @@ pub fn connect_to_database(database: u32) {
     keep_from_ending();
 }
 
-/// Whatever the database's owner has made the default: a worker sees what others have committed, writes, waits as long
+/// Whatever the database's owner has made the default: a worker sees all that others have committed, writes, waits as long
 /// as it must, and loads no library that is missing.
-const NOT_THE_OWNERS: [(&core::ffi::CStr, &core::ffi::CStr); 6] = [
+const NOT_THE_OWNERS: [(&core::ffi::CStr, &core::ffi::CStr); 7] = [
     (c"default_transaction_isolation", c"read committed"),
     (c"default_transaction_read_only", c"off"),
     (c"default_transaction_deferrable", c"off"),
     (c"statement_timeout", c"0"),
     (c"lock_timeout", c"0"),
     (c"local_preload_libraries", c""),
+    (c"gin_fuzzy_search_limit", c"0"),
 ];
 
 /// Two settings would end this process where it expects an error, and in recovery the whole server. Functions of users

@@ -152,7 +152,7 @@ pub fn without_password(conninfo: &str) -> String {
 const SETTINGS: &str = "-c search_path=pg_catalog,pg_temp -c role=none \
     -c client_encoding=SQL_ASCII -c standard_conforming_strings=on -c backslash_quote=off \
     -c array_nulls=on -c transform_null_equals=off -c quote_all_identifiers=off -c bytea_output=hex \
-    -c local_preload_libraries= -c default_transaction_isolation=read\\ committed \
+    -c gin_fuzzy_search_limit=0 -c local_preload_libraries= -c default_transaction_isolation=read\\ committed \
     -c default_transaction_read_only=off -c default_transaction_deferrable=off \
     -c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 \
     -c exit_on_error=off -c idle_session_timeout=0 -c wal_sender_timeout=0 -c tcp_user_timeout=0";

@@ -87,7 +87,8 @@ impl Problems {
         if self.data {
             hints.push(
                 "Make a cluster of the node whose data counts, with SELECT mtm.init_cluster( \
-                 my_conninfo, '{}') there, and bring the others in with \"mtmctl join\".",
+                 my_conninfo, '{}') there, and bring the others in with \"mtmctl join\". Where rows may differ, \
+                 use mtm.make_table_local(), or REFRESH MATERIALIZED VIEW ... WITH NO DATA.",
             );
         }
         hints.push("Then run mtm.init_cluster() again.");

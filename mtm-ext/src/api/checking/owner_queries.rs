@@ -84,7 +84,7 @@ pub fn run(message: &[u8]) -> Option<(Query, Vec<u8>)> {
 
 /// An ERROR if something else has got the name of the table that is meant: a view, or rows of each node's own.
 fn require_replicated(table: pg_sys::Oid) {
-    // Servers that are to become a cluster compare local tables, too.
+    // On servers that are to become a cluster the caller has left local tables out.
     if !xact::is_logged_table(table) || session::is_in_cluster() && crate::ddl::is_local(table) {
         let code = PgSqlErrorCode::ERRCODE_UNDEFINED_TABLE;
         crate::report::error(

@@ -190,7 +190,7 @@ pub(super) unsafe fn write(class: Oid, oid: Oid, new: Option<Datum>) {
     let (lock, of_row) =
         (pg_sys::RowExclusiveLock.cast_signed(), pg_sys::ExclusiveLock.cast_signed());
     let (mut column, mut value, mut is_null) =
-        (c_int::from(place.rights), new.unwrap_or(Datum::from(0)), new.is_none());
+        (c_int::from(place.rights), new.unwrap_or_else(Datum::null), new.is_none());
     // SAFETY: the caller's promise; the row is that of a running scan, and the changed one a copy.
     let change = |row: &Row| unsafe {
         let changed = pg_sys::heap_modify_tuple_by_cols(

@@ -73,8 +73,10 @@ impl Rights {
     }
 }
 
-/// Grantee, grantor and bits of one right.
-type Right<'a> = ((&'a [u8], &'a [u8]), AclMode);
+/// Grantee and grantor.
+type Parties<'a> = (&'a [u8], &'a [u8]);
+/// These and the bits of one right.
+type Right<'a> = (Parties<'a>, AclMode);
 
 fn each(fields: &[Vec<u8>]) -> impl Iterator<Item = Right<'_>> {
     let bits = |text: &[u8]| str::from_utf8(text).ok()?.parse().ok();
@@ -113,7 +115,7 @@ impl Course {
         Change { kind, identity: name, deed: Deed::Altered, definition, rights: Some(self.after) }
     }
 
-    fn states(&self) -> [BTreeMap<(&[u8], &[u8]), AclMode>; 2] {
+    fn states(&self) -> [BTreeMap<Parties<'_>, AclMode>; 2] {
         [&self.before, &self.after].map(|fields| each(fields).collect())
     }
 
@@ -127,7 +129,7 @@ impl Course {
     }
 
     /// Grantee and grantor of a right that has changed on one of both nodes, and is not the same now.
-    fn difference<'a>(&'a self, there: &'a Self) -> Option<(&'a [u8], &'a [u8])> {
+    fn difference<'a>(&'a self, there: &'a Self) -> Option<Parties<'a>> {
         let ([a, b], [c, d]) = (self.states(), there.states());
         let states = [a, b, c, d];
         states.iter().flat_map(BTreeMap::keys).copied().find(|key| {
@@ -192,8 +194,8 @@ impl Subject {
 
     fn identity(&self) -> Option<Identity> {
         let (kind, name) = match self {
-            // SAFETY: a cache look-up; NULL or a copy.
             Self::Database => {
+                // SAFETY: a cache look-up; NULL or a copy.
                 (DATABASE, unsafe { bytes(pg_sys::get_database_name(replicated_database())) })
             }
             Self::Parameter(name) => (PARAMETER, name.clone()),

@@ -6,13 +6,14 @@ use super::failing::admin;
 use crate::cluster::Kind;
 use crate::server::DATABASE;
 use crate::session::Session;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 checks!("shared_rights":
     the_origins_grantor_counts,
     no_new_difference,
     drop_owned_in_another_database,
     granted_within_create_schema,
+    memberships_by_ordinary_roles,
 );
 
 const OF_DATABASE: &str = "SELECT datacl FROM pg_database WHERE datname = current_database()";
@@ -124,4 +125,29 @@ fn granted_within_create_schema(a: &Arena) -> Result<()> {
     let has = |table, right| format!("has_table_privilege('shr_reader', '{table}', '{right}')");
     let all = [("shr_s.t", "SELECT"), ("shr_hidden", "INSERT"), ("shr_hidden", "SELECT")];
     a.expect(&format!("SELECT {}", all.map(|(table, right)| has(table, right)).join(", ")), "t,t,f")
+}
+
+/// From PostgreSQL 16 on they have grantors, and are compared before the vote. That refuses none of these.
+fn memberships_by_ordinary_roles(a: &Arena) -> Result<()> {
+    const MEMBERS: &str = "SELECT format('%s %s %s %s', roleid::regrole, member::regrole, grantor::regrole, admin_option) \
+         FROM pg_auth_members WHERE roleid::regrole::text LIKE 'shm%' ORDER BY 1";
+    a.run(1, "CREATE ROLE shm_boss LOGIN CREATEROLE")?;
+    for database in [DATABASE, "postgres"] {
+        for (role, statement) in [
+            ("shm_boss", "CREATE ROLE shm_group; CREATE ROLE shm_admin LOGIN"),
+            ("shm_boss", "CREATE ROLE shm_member IN ROLE shm_group"),
+            ("shm_boss", "GRANT shm_group TO shm_admin WITH ADMIN OPTION"),
+            ("shm_boss", "ALTER GROUP shm_group DROP USER shm_member"),
+            ("shm_admin", "GRANT shm_group TO shm_member"),
+            ("shm_boss", "REVOKE ADMIN OPTION FOR shm_group FROM shm_admin CASCADE"),
+            ("shm_boss", "GRANT shm_group TO shm_member; ALTER ROLE shm_group RENAME TO shm_team"),
+            ("shm_boss", "DROP ROLE shm_member, shm_admin, shm_team"),
+        ] {
+            open(a, role, database)?
+                .run(statement)
+                .with_context(|| format!("{database}: {statement}"))?;
+            a.same(MEMBERS)?;
+        }
+    }
+    a.run(1, "DROP ROLE shm_boss").map(drop)
 }

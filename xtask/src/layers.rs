@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 12] = [
+const ON_NEWEST: [&str; 13] = [
     "commit::",
     "schema::",
     "schema_races::pairs_by_lot",
@@ -61,6 +61,7 @@ const ON_NEWEST: [&str; 12] = [
     "newer::",
     "optimistic::",
     "large_stream::schema",
+    "stored_together",
 ];
 
 /// The short run of every test; longer ones are for `cargo xtask torture`.

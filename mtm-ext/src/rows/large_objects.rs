@@ -10,7 +10,7 @@ use crate::pg::catalog::PAGES;
 use crate::pg::rights::{self, User};
 use crate::pg::{catalog, compat, parse, session, shmem, wal, walscan, xact};
 use crate::transaction::wal_records::LogRecord;
-use crate::transaction::{notify, statement_hooks, writes_past_cluster};
+use crate::transaction::{notify, statement_hooks, upserts, writes_past_cluster};
 use crate::{guc, report};
 use core::cell::{Cell, RefCell};
 use core::ptr::null_mut;
@@ -98,8 +98,13 @@ pub fn called(function: Oid) {
         957 | 715 => (true, false),
         3457 | 764 | 767 => (true, true),
         955 | 3460 | 1004 | 3172 => (false, true),
+        // lo_unlink
+        964 => return upserts::check(),
         _ => return,
     };
+    if writes {
+        upserts::check();
+    }
     if writes && is_watched() {
         // It may never come to a call: an expression is made ready for a table without rows, too.
         return noted(|noted| {

@@ -73,6 +73,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             (callbacks().committed)();
             unmark_replicable();
             statement_retry::ended(true);
+            super::upserts::forget();
             sequences::transaction_ended(true);
             ddl::concurrently::transaction_ended(true);
             ddl::lock_holders::transaction_ended();
@@ -84,6 +85,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             unmark_commit_record();
             (callbacks().prepared)();
             statement_retry::ended(false);
+            super::upserts::forget();
             unmark_replicable();
             sequences::transaction_ended(false);
             ddl::lock_holders::transaction_ended();

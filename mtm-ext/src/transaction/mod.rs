@@ -20,6 +20,7 @@ pub mod snapshot;
 pub mod statement_hooks;
 pub mod statement_retry;
 pub mod subscription_progress;
+pub mod upserts;
 pub mod wal_records;
 pub mod write_locks;
 pub mod writes_past_cluster;

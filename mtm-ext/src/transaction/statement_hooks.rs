@@ -1,6 +1,6 @@
 //! The server's hooks for logins, statements and queries. What may pass, `hook/access.rs` says.
 
-use super::{single_statement, snapshot};
+use super::{single_statement, snapshot, upserts};
 use crate::pg::callbacks::{self, About};
 use crate::pg::compat::{self, Port};
 use crate::pg::session::{self, Login};
@@ -190,6 +190,9 @@ unsafe extern "C-unwind" fn check_statement(pstmt: *const pg_sys::PlannedStmt) {
     unsafe {
         single_statement::runs(pstmt);
         snapshot::before_utility((*pstmt).utilityStmt);
+        if matches!(about_statement((*pstmt).utilityStmt), About::Data) {
+            upserts::statement_begins((*(*pstmt).utilityStmt).type_);
+        }
     }
 }
 
@@ -218,13 +221,15 @@ compat::executor_run_hook!(run, run_checked);
 unsafe fn run_checked(desc: *mut pg_sys::QueryDesc, wanted: compat::Wanted) {
     // SAFETY: the server's arguments; this frame has nothing to drop.
     unsafe {
-        check_query((*desc).plannedstmt);
+        let afterwards = check_query((*desc).plannedstmt);
         next_hook::run(PREVIOUS_RUN, desc, wanted);
+        upserts::query_ends(afterwards);
     }
 }
 
+/// Returns what [`upserts::query_ends`] needs.
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn check_query(plan: *const pg_sys::PlannedStmt) {
+unsafe extern "C-unwind" fn check_query(plan: *const pg_sys::PlannedStmt) -> bool {
     logged_in();
     // SAFETY: the server's argument.
     (callbacks::callbacks().statement)(&|| match unsafe { only_looks(plan) } {
@@ -232,7 +237,10 @@ unsafe extern "C-unwind" fn check_query(plan: *const pg_sys::PlannedStmt) {
         false => About::Data,
     });
     // SAFETY: as above.
-    unsafe { single_statement::runs(plan) }
+    unsafe {
+        single_statement::runs(plan);
+        upserts::query_begins(plan)
+    }
 }
 
 /// Whether a plan does nothing but look at the cluster through the functions and views of schema

@@ -30,6 +30,7 @@ checks!("unsent_writes":
     a_function_that_differs_from_its_trial,
     before_columns_are_changed,
     between_a_new_type_and_its_rewrite,
+    within_an_upsert,
 );
 
 /// The bound is read twice, and fails only the first time.
@@ -475,4 +476,37 @@ fn between_a_new_type_and_its_rewrite(a: &Arena) -> Result<()> {
     a.same("TABLE uw_between.t")?;
     ensure!(outcome.as_ref().is_err_and(|error| error.state == "0A000"), "{outcome:?}");
     Ok(())
+}
+
+/// The server's decoding could not get past such a write, also where it has nothing to send.
+fn within_an_upsert(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "uw_upsert")?;
+    session.run(
+        "CREATE TABLE t(id int PRIMARY KEY, what text); CREATE TABLE seen(id int PRIMARY KEY);
+         SELECT mtm.make_table_local('t'), mtm.make_table_local('seen');
+         CREATE FUNCTION executes(what text) RETURNS int LANGUAGE plpgsql AS 'BEGIN EXECUTE what; RETURN 1; END';
+         CREATE FUNCTION f(what text) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN executes(what); END';
+         CREATE INDEX ON t (f(what))",
+    )?;
+    session.run("CREATE TEMP TABLE own(id int)")?;
+    let object = session.one("SELECT lo_from_bytea(0, 'x')")?;
+    let upsert =
+        |what: &str| format!("INSERT INTO t VALUES (1, '{what}') ON CONFLICT (id) DO NOTHING");
+    let insert = "INSERT INTO seen VALUES (1)";
+    for statement in [
+        upsert(insert),
+        format!("WITH late AS ({}) SELECT 1", upsert(insert)),
+        upsert("ALTER TABLE own ADD more int"),
+        upsert(&format!("SELECT lo_unlink({object})")),
+    ] {
+        let refused = session.refused(&statement)?;
+        ensure!(refused.state == "0A000", "{statement}: {refused}");
+    }
+    session.run(&upsert("INSERT INTO own VALUES (1)"))?;
+    session.run(&format!("INSERT INTO t VALUES (2, '{insert}'); SELECT lo_unlink({object})"))?;
+    session.run("DROP TABLE t, seen")?;
+    a.can_write()
 }

@@ -9,10 +9,17 @@ use pgrx::pg_sys;
 
 /// Whether this process holds advisory locks.
 pub fn holds_advisory_locks() -> bool {
+    holds_any(pg_sys::LockTagType::LOCKTAG_ADVISORY)
+}
+
+/// Whether INSERT ... ON CONFLICT has stored a row that is neither confirmed nor taken back.
+pub fn is_trying_a_row() -> bool {
+    holds_any(pg_sys::LockTagType::LOCKTAG_SPECULATIVE_TOKEN)
+}
+
+fn holds_any(kind: pg_sys::LockTagType::Type) -> bool {
     let mut found = false;
-    each_held_lock(|tag, _| {
-        found |= u32::from(tag.locktag_type) == pg_sys::LockTagType::LOCKTAG_ADVISORY;
-    });
+    each_held_lock(|tag, _| found |= u32::from(tag.locktag_type) == kind);
     found
 }
 

@@ -15,7 +15,7 @@ pub use checks::{
 pub use gate::{close_gate, pass_gate};
 pub use lock_table::{await_lock_places, say_lock_table_is_full, transfer_fast_path_locks};
 pub use locks::{
-    exclusively_locked_relations, has_row_lock, holds_advisory_locks, lock_again,
+    exclusively_locked_relations, has_row_lock, holds_advisory_locks, is_trying_a_row, lock_again,
     rewrites_catalogs, row_locked_relations, tables_locked_by, times_row_locked,
 };
 pub use process::{

@@ -609,7 +609,10 @@ impl Applier {
                     let rel = self.open_relation(table, lock);
                     // Rewriting a row is no change of it.
                     let checked = self.rewriting > 0 && crate::ddl::was_emptied((*rel).rd_id);
-                    let Target { calls, runs, .. } = self.targets[&self.described[table as usize]];
+                    let target = target_mut(&mut self.targets, &self.described[table as usize]);
+                    // An index may have come while it was looked at: CONCURRENTLY does not wait for our lock.
+                    target.calls |= !target.stamp.holds();
+                    let Target { calls, runs, .. } = *target;
                     if runs {
                         function_rights::refuse_left();
                     }

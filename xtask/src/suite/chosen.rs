@@ -310,15 +310,15 @@ fn enums_older_than_the_cluster(a: &Arena) -> Result<()> {
 
 /// The next value gets the number of the one that was rolled back, and has a place of its own in the order.
 fn enum_values_after_a_rollback(a: &Arena) -> Result<()> {
-    a.run(1, "CREATE TYPE c_back AS ENUM ('a', 'b', 'c')")?;
-    a.run(1, "ALTER TYPE c_back ADD VALUE 'm' BEFORE 'b'")?;
+    a.run(1, "CREATE TYPE cback AS ENUM ('a', 'b', 'c')")?;
+    a.run(1, "ALTER TYPE cback ADD VALUE 'm' BEFORE 'b'")?;
     let session = a.on(1)?;
     session.run(
-        "BEGIN; ALTER TYPE c_back ADD VALUE 'x' BEFORE 'a'; SELECT 'm'::c_back < 'c'; ROLLBACK",
+        "BEGIN; ALTER TYPE cback ADD VALUE 'x' BEFORE 'a'; SELECT 'm'::cback < 'c'; ROLLBACK",
     )?;
-    a.run(2, "ALTER TYPE c_back ADD VALUE 'y' BEFORE 'c'")?;
+    a.run(2, "ALTER TYPE cback ADD VALUE 'y' BEFORE 'c'")?;
     let sorted =
-        session.one("SELECT array_agg(v ORDER BY v) FROM unnest(enum_range(NULL::c_back)) v")?;
+        session.one("SELECT array_agg(v ORDER BY v) FROM unnest(enum_range(NULL::cback)) v")?;
     ensure!(sorted == "{a,m,b,y,c}", "{sorted}");
     Ok(())
 }

@@ -162,7 +162,7 @@ fn late_where_a_crash_would_do_harm(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    a.run(1, "CREATE TABLE e_late(id serial PRIMARY KEY)")?;
+    a.run(1, "CREATE TABLE e_told(id serial PRIMARY KEY)")?;
     ensure!(is_kept(a, "multimaster", 0)?, "it is not told early");
     ensure!(!is_kept(a, "test_decoding", 0)?, "it is told early beside a subscriber");
     let most: usize = a.ask(1, "SHOW max_prepared_transactions")?.parse()?;
@@ -175,7 +175,7 @@ fn late_where_a_crash_would_do_harm(a: &Arena) -> Result<()> {
 /// prepared transactions.
 fn is_kept(a: &Arena, plugin: &str, prepared: usize) -> Result<bool> {
     let session = admin(a, 1)?;
-    (0..20).try_for_each(|_| a.run(1, "INSERT INTO e_late DEFAULT VALUES").map(drop))?;
+    (0..20).try_for_each(|_| a.run(1, "INSERT INTO e_told DEFAULT VALUES").map(drop))?;
     // It ends with the session.
     session.run(&format!(
         "SELECT pg_create_logical_replication_slot('suite_late', '{plugin}', true)"
@@ -185,7 +185,7 @@ fn is_kept(a: &Arena, plugin: &str, prepared: usize) -> Result<bool> {
             "BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION 'user-e-{i}'"
         ))?;
     }
-    let committed = a.run(1, "INSERT INTO e_late DEFAULT VALUES");
+    let committed = a.run(1, "INSERT INTO e_told DEFAULT VALUES");
     for i in 0..prepared {
         session.run(&format!("ROLLBACK PREPARED 'user-e-{i}'"))?;
     }

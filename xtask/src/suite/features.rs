@@ -232,8 +232,9 @@ fn alter_system_is_local(a: &Arena) -> Result<()> {
 /// Rows and large objects are written together.
 fn large_objects_do_not_break_commit(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE f_lo(id int PRIMARY KEY)")?;
-    a.run(1, "BEGIN; SELECT lo_from_bytea(0, 'abc'); INSERT INTO f_lo VALUES (1); COMMIT")?;
-    a.run(1, "SELECT lo_unlink(oid) FROM pg_largeobject_metadata")?;
+    let object =
+        a.ask(1, "BEGIN; SELECT lo_from_bytea(0, 'abc'); INSERT INTO f_lo VALUES (1); COMMIT")?;
+    a.run(1, &format!("SELECT lo_unlink({object})"))?;
     a.expect("SELECT count(*) FROM f_lo", "1")
 }
 

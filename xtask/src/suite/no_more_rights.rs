@@ -191,7 +191,7 @@ fn read_with_other_settings(a: &Arena) -> Result<()> {
     let create = |name: &str| format!(r"CREATE TABLE {name}(a text DEFAULT 'x\ty')");
     let set = "SET standard_conforming_strings = off";
     let session = a.on(1)?;
-    let refused = session.refused(&format!("{set}; {}", create("n_read")))?;
+    let refused = session.refused(&format!("{set}; {}", create("n_read_both")))?;
     ensure!(refused.state == "0A000" && refused.hint.contains("by itself"), "{refused}");
     let default = |name: &str| {
         format!(

@@ -239,10 +239,7 @@ fn ddl_about_temporary_objects(a: &Arena) -> Result<()> {
     }
     session.run("DISCARD TEMP")?;
     session.run("DISCARD ALL")?;
-    a.expect(
-        "SELECT count(*) FROM pg_class WHERE relname ~ '^o[a-z]*$' AND relname LIKE 'ot%'",
-        "0",
-    )
+    a.expect("SELECT count(*) FROM pg_class WHERE relname IN ('ot', 'otr')", "0")
 }
 
 fn permanent_tables_like_temporary_ones(a: &Arena) -> Result<()> {

@@ -71,7 +71,7 @@ fn other_databases(a: &Arena) -> Result<()> {
             "COMMENT ON DATABASE mtm IS NULL",
         ],
     )?;
-    a.expect("SELECT count(*) FROM pg_roles WHERE rolname LIKE 'n\\_%'", "0")
+    a.expect("SELECT count(*) FROM pg_roles WHERE rolname IN ('n_reader', 'n_owner')", "0")
 }
 
 fn tablespaces(a: &Arena) -> Result<()> {

@@ -24,24 +24,24 @@ checks!("rights":
 );
 
 /// A role that owns the schema of its name and may make databases' objects, and is no superuser.
-const ALICE: &str = "r_alice";
+const ALICE: &str = "ri_alice";
 
 /// Opens a session of this role: it has logged in, nobody plays it.
 fn session_of(a: &Arena, id: usize, role: &str) -> Result<Session> {
     let session = no_more_rights::session_of(a, id, role)?.patience(Duration::from_secs(30));
     ensure!(session.one("SELECT session_user")? == role, "connected as somebody else");
-    session.run("SET search_path = r_alice, public")?;
+    session.run("SET search_path = ri_alice, public")?;
     Ok(session)
 }
 
 /// The role with what it needs, and its probes. Each is there once, for all checks of this group.
 fn alice(a: &Arena, id: usize) -> Result<Session> {
-    if a.ask(1, "SELECT count(*) FROM pg_roles WHERE rolname = 'r_alice'")? == "0" {
+    if a.ask(1, "SELECT count(*) FROM pg_roles WHERE rolname = 'ri_alice'")? == "0" {
         a.run(
             1,
-            "CREATE ROLE r_alice LOGIN; CREATE ROLE r_group; GRANT r_group TO r_alice;
-             CREATE SCHEMA r_alice AUTHORIZATION r_alice; GRANT CREATE ON DATABASE mtm TO r_alice;
-             GRANT CREATE ON SCHEMA public TO r_alice",
+            "CREATE ROLE ri_alice LOGIN; CREATE ROLE ri_group; GRANT ri_group TO ri_alice;
+             CREATE SCHEMA ri_alice AUTHORIZATION ri_alice; GRANT CREATE ON DATABASE mtm TO ri_alice;
+             GRANT CREATE ON SCHEMA public TO ri_alice",
         )?;
         session_of(a, 1, ALICE)?.run(PROBES)?;
     }
@@ -70,10 +70,10 @@ BEGIN
   RAISE LOG 'probe:%:%:%:%', what, began, was_super, became;
   RETURN 'x';
 END $$;
-CREATE FUNCTION r_fixed(what text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN r_alice.r_probe(what); END $$;
-CREATE FUNCTION r_true(what text) RETURNS bool LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN PERFORM r_alice.r_probe(what); RETURN true; END $$;
+CREATE FUNCTION r_fixed(what text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN ri_alice.r_probe(what); END $$;
+CREATE FUNCTION r_true(what text) RETURNS bool LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN PERFORM ri_alice.r_probe(what); RETURN true; END $$;
 CREATE FUNCTION r_trigger() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-  PERFORM r_alice.r_probe(TG_ARGV[0]); RETURN CASE WHEN TG_LEVEL = 'ROW' THEN CASE TG_OP WHEN 'DELETE' THEN OLD ELSE NEW END END; END $$;";
+  PERFORM ri_alice.r_probe(TG_ARGV[0]); RETURN CASE WHEN TG_LEVEL = 'ROW' THEN CASE TG_OP WHEN 'DELETE' THEN OLD ELSE NEW END END; END $$;";
 
 /// What the probes of one node said: by what they were called for, who they were and whether that was, or
 /// became, a superuser.
@@ -136,11 +136,11 @@ const STATEMENTS: &[&str] = &[
     "ALTER DOMAIN r_domain ADD CONSTRAINT two CHECK (r_true('domain check')) NOT VALID; ALTER DOMAIN r_domain VALIDATE CONSTRAINT two",
     "CREATE TYPE r_row AS (x r_domain); CREATE VIEW r_literal AS SELECT '(x)'::r_row AS c",
     "ALTER TABLE r_t ADD COLUMN d r_row DEFAULT '(x)'",
-    "CREATE TYPE r_enum AS ENUM ('a', 'b'); CREATE FUNCTION r_as_text(r_enum) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN r_alice.r_probe('cast'); END $$;
+    "CREATE TYPE r_enum AS ENUM ('a', 'b'); CREATE FUNCTION r_as_text(r_enum) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN ri_alice.r_probe('cast'); END $$;
      CREATE CAST (r_enum AS text) WITH FUNCTION r_as_text(r_enum) AS IMPLICIT;
      CREATE TABLE r_e(id int PRIMARY KEY, e r_enum); INSERT INTO r_e VALUES (1, 'a'); ALTER TABLE r_e ALTER COLUMN e TYPE text",
-    "CREATE FUNCTION r_below(int, int) RETURNS bool LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN PERFORM r_alice.r_probe('operator'); RETURN $1 < $2; END $$;
-     CREATE OPERATOR r_alice.<<< (LEFTARG = int, RIGHTARG = int, FUNCTION = r_below); CREATE INDEX ON r_t((id OPERATOR(r_alice.<<<) 5))",
+    "CREATE FUNCTION r_below(int, int) RETURNS bool LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN PERFORM ri_alice.r_probe('operator'); RETURN $1 < $2; END $$;
+     CREATE OPERATOR ri_alice.<<< (LEFTARG = int, RIGHTARG = int, FUNCTION = r_below); CREATE INDEX ON r_t((id OPERATOR(ri_alice.<<<) 5))",
     "CREATE INDEX ON r_t((r_fixed('index expression') || id)); CREATE INDEX ON r_t(id) WHERE r_true('index predicate')",
     "CREATE INDEX CONCURRENTLY r_i ON r_t((r_fixed('concurrent index') || v)); REINDEX INDEX CONCURRENTLY r_i; DROP INDEX CONCURRENTLY r_i",
     "CREATE TABLE r_x(id int PRIMARY KEY, v text, EXCLUDE USING btree ((r_fixed('exclusion') || v) WITH =) DEFERRABLE INITIALLY DEFERRED); INSERT INTO r_x VALUES (1, 'a'), (2, 'b')",
@@ -159,7 +159,7 @@ const STATEMENTS: &[&str] = &[
      ALTER TABLE r_g ENABLE ALWAYS TRIGGER d; ALTER TABLE r_g ENABLE ALWAYS TRIGGER e;
      INSERT INTO r_g VALUES (1, 'a'), (2, 'b'); UPDATE r_g SET v = 'c'; DELETE FROM r_g WHERE id = 1; TRUNCATE r_g",
     "CREATE STATISTICS r_s ON (r_fixed('statistics') || v), id FROM r_t; ANALYZE r_t",
-    "CREATE FUNCTION r_step(text, text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN r_alice.r_probe('aggregate'); END $$;
+    "CREATE FUNCTION r_step(text, text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN ri_alice.r_probe('aggregate'); END $$;
      CREATE AGGREGATE r_sum(text) (SFUNC = r_step, STYPE = text, INITCOND = 'x'); CREATE VIEW r_sums AS SELECT r_sum(v) FROM r_t; SELECT * FROM r_sums",
     "CREATE TYPE r_range AS RANGE (SUBTYPE = int); CREATE TABLE r_n(r r_range, CHECK (r_true('range'))); INSERT INTO r_n VALUES ('[1,2)')",
     "CREATE MATERIALIZED VIEW r_m AS SELECT 1 AS id, r_probe('materialized view') AS x; CREATE UNIQUE INDEX ON r_m(id); REFRESH MATERIALIZED VIEW r_m; REFRESH MATERIALIZED VIEW CONCURRENTLY r_m",
@@ -167,22 +167,22 @@ const STATEMENTS: &[&str] = &[
     "CREATE UNLOGGED TABLE r_u(id int PRIMARY KEY, v text, CHECK (r_true('logged'))); CREATE INDEX ON r_u((r_fixed('logged') || v)); INSERT INTO r_u VALUES (1, 'u'); ALTER TABLE r_u SET LOGGED",
     "CREATE TABLE r_l(LIKE r_t INCLUDING ALL); VACUUM FULL r_t",
     "CREATE TEXT SEARCH DICTIONARY r_simple (TEMPLATE = simple); CREATE TEXT SEARCH CONFIGURATION r_ts (COPY = simple); ALTER TEXT SEARCH CONFIGURATION r_ts ALTER MAPPING FOR word WITH r_simple;
-     CREATE INDEX ON r_t USING gin (to_tsvector('r_alice.r_ts', r_fixed('text search') || v))",
+     CREATE INDEX ON r_t USING gin (to_tsvector('ri_alice.r_ts', r_fixed('text search') || v))",
     "CREATE FUNCTION r_default(a text DEFAULT r_fixed('argument')) RETURNS text LANGUAGE sql AS 'SELECT a'; SELECT r_default()",
-    "CREATE PROCEDURE r_call() LANGUAGE plpgsql AS $$ BEGIN PERFORM r_alice.r_probe('procedure'); END $$; CALL r_call(); DO $$ BEGIN PERFORM r_alice.r_probe('do'); END $$",
+    "CREATE PROCEDURE r_call() LANGUAGE plpgsql AS $$ BEGIN PERFORM ri_alice.r_probe('procedure'); END $$; CALL r_call(); DO $$ BEGIN PERFORM ri_alice.r_probe('do'); END $$",
     "CREATE TABLE r_parent(id int PRIMARY KEY); CREATE TABLE r_child(id int PRIMARY KEY, p int REFERENCES r_parent ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED); CREATE INDEX ON r_child(p) WHERE r_true('foreign key');
      BEGIN; INSERT INTO r_child VALUES (1, 1); INSERT INTO r_parent VALUES (1); COMMIT; DELETE FROM r_parent",
     "CREATE SERVER r_server FOREIGN DATA WRAPPER r_wrapper; CREATE FOREIGN TABLE r_foreign(id int CHECK (r_true('foreign table')), v text DEFAULT r_fixed('foreign table')) SERVER r_server;
      ALTER FOREIGN TABLE r_foreign ADD COLUMN w r_row DEFAULT '(x)'",
     "CREATE SEQUENCE r_q; SELECT nextval('r_q'); ALTER SEQUENCE r_q OWNED BY r_t.id",
-    "ALTER TABLE r_t SET SCHEMA public; ALTER TABLE public.r_t SET SCHEMA r_alice; ALTER TABLE r_t RENAME COLUMN v TO w",
+    "ALTER TABLE r_t SET SCHEMA public; ALTER TABLE public.r_t SET SCHEMA ri_alice; ALTER TABLE r_t RENAME COLUMN v TO w",
 ];
 
 fn all_that_runs_in_schema_changes_and_rows(a: &Arena) -> Result<()> {
     let alice = alice(a, 1)?;
     a.run(
         1,
-        "ALTER DATABASE mtm OWNER TO r_alice; CREATE FOREIGN DATA WRAPPER r_wrapper; GRANT USAGE ON FOREIGN DATA WRAPPER r_wrapper TO r_alice",
+        "ALTER DATABASE mtm OWNER TO ri_alice; CREATE FOREIGN DATA WRAPPER r_wrapper; GRANT USAGE ON FOREIGN DATA WRAPPER r_wrapper TO ri_alice",
     )?;
     let since = ends(a)?;
     // Each by itself, as most clients send them.
@@ -191,8 +191,8 @@ fn all_that_runs_in_schema_changes_and_rows(a: &Arena) -> Result<()> {
     a.run(1, "ALTER DATABASE mtm OWNER TO mtm")?;
     ran?;
     // Only a superuser can make one, and only she changes the schema meanwhile.
-    alice.run("CREATE FUNCTION r_event() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM r_alice.r_probe('event trigger'); END $$")?;
-    a.run(1, "CREATE EVENT TRIGGER r_event ON ddl_command_start EXECUTE FUNCTION r_alice.r_event(); ALTER EVENT TRIGGER r_event ENABLE ALWAYS")?;
+    alice.run("CREATE FUNCTION r_event() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM ri_alice.r_probe('event trigger'); END $$")?;
+    a.run(1, "CREATE EVENT TRIGGER r_event ON ddl_command_start EXECUTE FUNCTION ri_alice.r_event(); ALTER EVENT TRIGGER r_event ENABLE ALWAYS")?;
     let changed =
         ["CREATE TABLE r_f(id int)", "CREATE INDEX CONCURRENTLY ON r_f(id)", "DROP TABLE r_f"]
             .into_iter()
@@ -243,10 +243,10 @@ fn deferred_triggers(a: &Arena) -> Result<()> {
         "CREATE TABLE r_late(id int);
          CREATE CONSTRAINT TRIGGER late AFTER INSERT ON r_late DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION r_trigger('left for the end');
          ALTER TABLE r_late ENABLE ALWAYS TRIGGER late; CREATE TABLE r_later(id int PRIMARY KEY);
-         CREATE FUNCTION r_insert() RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN INSERT INTO r_alice.r_late VALUES (1); RETURN 'x'; END $$;
-         CREATE FUNCTION r_remote_late() RETURNS text LANGUAGE plpgsql AS $$ BEGIN INSERT INTO r_alice.r_late VALUES (2); RETURN 'x'; END $$",
+         CREATE FUNCTION r_insert() RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN INSERT INTO ri_alice.r_late VALUES (1); RETURN 'x'; END $$;
+         CREATE FUNCTION r_remote_late() RETURNS text LANGUAGE plpgsql AS $$ BEGIN INSERT INTO ri_alice.r_late VALUES (2); RETURN 'x'; END $$",
     )?;
-    a.run(1, "ALTER ROLE r_alice SET multimaster.remote_functions = 'r_alice.r_remote_late'")?;
+    a.run(1, "ALTER ROLE ri_alice SET multimaster.remote_functions = 'ri_alice.r_remote_late'")?;
     let since = ends(a)?;
     alice.run("ALTER TABLE r_later ADD COLUMN v text DEFAULT r_insert()").err();
     // Its rows are each node's own, and the statement names a role, which nobody may who is restricted.
@@ -254,13 +254,13 @@ fn deferred_triggers(a: &Arena) -> Result<()> {
         "CREATE UNLOGGED TABLE r_own_late(id int);
          CREATE CONSTRAINT TRIGGER late AFTER INSERT ON r_own_late DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION r_trigger('own rows');
          ALTER TABLE r_own_late ENABLE ALWAYS TRIGGER late;
-         CREATE FUNCTION r_check_late(text) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN INSERT INTO r_alice.r_own_late VALUES (1); RETURN true; END $$;
+         CREATE FUNCTION r_check_late(text) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN INSERT INTO ri_alice.r_own_late VALUES (1); RETURN true; END $$;
          CREATE DOMAIN r_checked AS text CHECK (r_check_late(VALUE)); CREATE TYPE r_of_checked AS (x r_checked)",
     )?;
-    alice.run("CREATE FUNCTION r_with_role(a r_of_checked DEFAULT '(x)') RETURNS int LANGUAGE sql SET role = 'r_alice' AS 'SELECT 1'")?;
-    a.expect("SELECT proconfig FROM pg_proc WHERE proname = 'r_with_role'", "{role=r_alice}")?;
+    alice.run("CREATE FUNCTION r_with_role(a r_of_checked DEFAULT '(x)') RETURNS int LANGUAGE sql SET role = 'ri_alice' AS 'SELECT 1'")?;
+    a.expect("SELECT proconfig FROM pg_proc WHERE proname = 'r_with_role'", "{role=ri_alice}")?;
     session_of(a, 2, ALICE)?.run("SELECT r_remote_late()")?;
-    a.run(1, "ALTER ROLE r_alice RESET multimaster.remote_functions")?;
+    a.run(1, "ALTER ROLE ri_alice RESET multimaster.remote_functions")?;
     let said = said(a, &since)?;
     nobody_gained(&said)?;
     for (node, said) in said.iter().enumerate() {
@@ -268,7 +268,7 @@ fn deferred_triggers(a: &Arena) -> Result<()> {
         let expected = BTreeSet::from([(ALICE.to_owned(), false)]);
         ensure!(who == expected, "node {} fired the trigger as {who:?}", node + 1);
     }
-    a.expect("SELECT id FROM r_alice.r_late WHERE id = 2", "2")
+    a.expect("SELECT id FROM ri_alice.r_late WHERE id = 2", "2")
 }
 
 /// A function that a schema change calls runs on every node, and what it writes would stay there.
@@ -281,21 +281,21 @@ fn functions_of_a_schema_change_write_nothing(a: &Arena) -> Result<()> {
          CREATE FUNCTION r_writes(what text, there text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN
            IF current_setting('port') = there THEN EXECUTE what; END IF; RETURN what; END $$;
          CREATE FUNCTION r_constant(what text, there text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
-           RETURN r_alice.r_writes(what, there); END $$",
+           RETURN ri_alice.r_writes(what, there); END $$",
     )?;
     let there = a.cluster.node(3)?.port;
     for write in [
-        "INSERT INTO r_alice.r_rows VALUES (3, 'c')",
-        "UPDATE r_alice.r_rows SET v = 'x'",
-        "DELETE FROM r_alice.r_rows",
-        "WITH gone AS (DELETE FROM r_alice.r_rows RETURNING id) SELECT count(*) FROM gone",
-        "MERGE INTO r_alice.r_rows r USING (SELECT 1 AS id) s ON r.id = s.id WHEN MATCHED THEN DELETE",
-        "TRUNCATE r_alice.r_rows",
-        "CREATE TABLE r_alice.r_only_there AS SELECT 1 AS one",
-        "DROP TABLE r_alice.r_rows",
-        "ALTER TABLE r_alice.r_rows ADD COLUMN w int",
-        "GRANT SELECT ON r_alice.r_rows TO PUBLIC",
-        "SELECT setval('r_alice.r_values', 1)",
+        "INSERT INTO ri_alice.r_rows VALUES (3, 'c')",
+        "UPDATE ri_alice.r_rows SET v = 'x'",
+        "DELETE FROM ri_alice.r_rows",
+        "WITH gone AS (DELETE FROM ri_alice.r_rows RETURNING id) SELECT count(*) FROM gone",
+        "MERGE INTO ri_alice.r_rows r USING (SELECT 1 AS id) s ON r.id = s.id WHEN MATCHED THEN DELETE",
+        "TRUNCATE ri_alice.r_rows",
+        "CREATE TABLE ri_alice.r_only_there AS SELECT 1 AS one",
+        "DROP TABLE ri_alice.r_rows",
+        "ALTER TABLE ri_alice.r_rows ADD COLUMN w int",
+        "GRANT SELECT ON ri_alice.r_rows TO PUBLIC",
+        "SELECT setval('ri_alice.r_values', 1)",
     ] {
         let quoted = write.replace('\'', "''");
         let error = alice.refused(&format!(
@@ -306,10 +306,10 @@ fn functions_of_a_schema_change_write_nothing(a: &Arena) -> Result<()> {
             "{write}: {error}"
         );
     }
-    a.expect("SELECT string_agg(id || v, ',' ORDER BY id), to_regclass('r_alice.r_only_there') IS NULL FROM r_alice.r_rows", "1a,2b,t")?;
+    a.expect("SELECT string_agg(id || v, ',' ORDER BY id), to_regclass('ri_alice.r_only_there') IS NULL FROM ri_alice.r_rows", "1a,2b,t")?;
     // Rows that are each node's own are nobody else's business.
-    alice.run(&format!("ALTER TABLE r_by ADD COLUMN b text DEFAULT r_constant('INSERT INTO r_alice.r_own VALUES (1)', '{there}')"))?;
-    ensure!(a.ask(3, "SELECT count(*) > 0 FROM r_alice.r_own")? == "t");
+    alice.run(&format!("ALTER TABLE r_by ADD COLUMN b text DEFAULT r_constant('INSERT INTO ri_alice.r_own VALUES (1)', '{there}')"))?;
+    ensure!(a.ask(3, "SELECT count(*) > 0 FROM ri_alice.r_own")? == "t");
     alice.run("DROP TABLE r_own")?;
     Ok(())
 }
@@ -322,17 +322,17 @@ fn functions_of_indexes_make_no_difference(a: &Arena) -> Result<()> {
     alice.run(&format!(
         "CREATE TABLE r_log(id int PRIMARY KEY); INSERT INTO r_log VALUES (1), (2);
          CREATE FUNCTION r_notes(i int) RETURNS int LANGUAGE plpgsql VOLATILE AS $$ BEGIN
-           INSERT INTO r_alice.r_log VALUES (100 + i) ON CONFLICT DO NOTHING;
-           IF current_setting('port') = '{there}' THEN DELETE FROM r_alice.r_log WHERE id = 1; EXECUTE 'TRUNCATE r_alice.r_log'; END IF;
+           INSERT INTO ri_alice.r_log VALUES (100 + i) ON CONFLICT DO NOTHING;
+           IF current_setting('port') = '{there}' THEN DELETE FROM ri_alice.r_log WHERE id = 1; EXECUTE 'TRUNCATE ri_alice.r_log'; END IF;
            RETURN i; END $$;
-         CREATE FUNCTION r_noted(i int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN r_alice.r_notes(i); END $$;
+         CREATE FUNCTION r_noted(i int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN ri_alice.r_notes(i); END $$;
          CREATE FUNCTION r_lies(i int) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
            RETURN CASE current_setting('port') WHEN '{there}' THEN 'x' ELSE i::text END; END $$;
          CREATE TABLE r_noted_rows(id int PRIMARY KEY); CREATE INDEX ON r_noted_rows(r_noted(id));
          CREATE TABLE r_lied_rows(id int PRIMARY KEY); CREATE UNIQUE INDEX ON r_lied_rows(r_lies(id))"
     ))?;
     alice.run("INSERT INTO r_noted_rows VALUES (5)")?;
-    a.expect("SELECT string_agg(id::text, ',' ORDER BY id) FROM r_alice.r_log", "1,2,105")?;
+    a.expect("SELECT string_agg(id::text, ',' ORDER BY id) FROM ri_alice.r_log", "1,2,105")?;
     for _ in 0..5 {
         alice.run("UPDATE r_log SET id = id WHERE id = 1")?;
     }
@@ -356,24 +356,24 @@ fn remote_functions_as_their_caller(a: &Arena) -> Result<()> {
     let refused = alice.refused("SET multimaster.remote_functions = 'r_everywhere'")?;
     ensure!(refused.state == "42501", "{refused}");
     alice.run(
-        "CREATE TABLE r_seen(who text, as_role text, rows int); SELECT mtm.make_table_local('r_seen'); GRANT ALL ON r_seen TO r_group; GRANT USAGE ON SCHEMA r_alice TO r_group;
+        "CREATE TABLE r_seen(who text, as_role text, rows int); SELECT mtm.make_table_local('r_seen'); GRANT ALL ON r_seen TO ri_group; GRANT USAGE ON SCHEMA ri_alice TO ri_group;
          CREATE FUNCTION r_everywhere() RETURNS text LANGUAGE plpgsql AS $$ DECLARE n int; BEGIN
-           PERFORM r_alice.r_probe('remote function');
+           PERFORM ri_alice.r_probe('remote function');
            CREATE TEMPORARY TABLE r_temporary(id int) ON COMMIT DROP; INSERT INTO r_temporary SELECT generate_series(1, 5);
            SELECT count(*) INTO n FROM r_temporary;
-           EXECUTE 'DECLARE left_open CURSOR WITH HOLD FOR SELECT r_alice.r_probe(''cursor'')';
-           SET LOCAL ROLE r_group;
-           INSERT INTO r_alice.r_seen VALUES (session_user, current_user, n);
+           EXECUTE 'DECLARE left_open CURSOR WITH HOLD FOR SELECT ri_alice.r_probe(''cursor'')';
+           SET LOCAL ROLE ri_group;
+           INSERT INTO ri_alice.r_seen VALUES (session_user, current_user, n);
            RESET ROLE; DROP TABLE r_temporary; RETURN 'x'; END $$",
     )?;
-    a.run(1, "ALTER ROLE r_alice SET multimaster.remote_functions = 'r_alice.r_everywhere'")?;
+    a.run(1, "ALTER ROLE ri_alice SET multimaster.remote_functions = 'ri_alice.r_everywhere'")?;
     let since = ends(a)?;
     let called = session_of(a, 3, ALICE)?.run("SELECT r_everywhere()");
-    a.run(1, "ALTER ROLE r_alice RESET multimaster.remote_functions")?;
+    a.run(1, "ALTER ROLE ri_alice RESET multimaster.remote_functions")?;
     called?;
     nobody_gained(&said(a, &since)?)?;
-    a.expect("SELECT * FROM r_alice.r_seen", "r_alice,r_group,5")?;
-    a.run(1, "DROP TABLE r_alice.r_seen")?;
+    a.expect("SELECT * FROM ri_alice.r_seen", "ri_alice,ri_group,5")?;
+    a.run(1, "DROP TABLE ri_alice.r_seen")?;
     Ok(())
 }
 
@@ -382,11 +382,11 @@ fn nothing_beside_remote_functions(a: &Arena) -> Result<()> {
     alice(a, 1)?.run(
         "CREATE TABLE r_beside(id serial PRIMARY KEY);
          CREATE FUNCTION r_listed(i int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN RETURN i; END $$;
-         CREATE FUNCTION r_besides() RETURNS int LANGUAGE plpgsql AS $$ BEGIN INSERT INTO r_alice.r_beside DEFAULT VALUES; RETURN 7; END $$",
+         CREATE FUNCTION r_besides() RETURNS int LANGUAGE plpgsql AS $$ BEGIN INSERT INTO ri_alice.r_beside DEFAULT VALUES; RETURN 7; END $$",
     )?;
-    a.run(1, "ALTER ROLE r_alice SET multimaster.remote_functions = 'r_alice.r_listed'")?;
+    a.run(1, "ALTER ROLE ri_alice SET multimaster.remote_functions = 'ri_alice.r_listed'")?;
     let own = session_of(a, 1, ALICE);
-    a.run(1, "ALTER ROLE r_alice RESET multimaster.remote_functions")?;
+    a.run(1, "ALTER ROLE ri_alice RESET multimaster.remote_functions")?;
     let own = own?;
     for query in [
         "SELECT r_listed(1), r_besides()",
@@ -399,7 +399,7 @@ fn nothing_beside_remote_functions(a: &Arena) -> Result<()> {
     }
     // Its arguments are computed once, and what that writes is sent.
     ensure!(own.one("SELECT r_listed(r_besides())")? == "7");
-    a.expect("SELECT count(*) FROM r_alice.r_beside", "1")
+    a.expect("SELECT count(*) FROM ri_alice.r_beside", "1")
 }
 
 /// A function could let an error end the process that calls it, or close the cursor that is being opened for it.
@@ -435,12 +435,12 @@ fn functions_that_would_end_a_process(a: &Arena) -> Result<()> {
         alice.run(&format!("INSERT INTO r_json VALUES ({id}, '{{\"a\": \"é\"}}')"))?;
     }
     a.expect(
-        "SELECT count(*), min(v::text), max(v::text) FROM r_alice.r_json",
+        "SELECT count(*), min(v::text), max(v::text) FROM ri_alice.r_json",
         "10,{\"a\": \"é\"},{\"a\": \"é\"}",
     )?;
     alice.run("ALTER TABLE r_closed SET LOGGED")?;
-    a.run(2, "SELECT * FROM mtm.compare('r_alice.r_closed')")?;
-    a.expect("SELECT * FROM r_alice.r_closed", "1,1")?;
+    a.run(2, "SELECT * FROM mtm.compare('ri_alice.r_closed')")?;
+    a.expect("SELECT * FROM ri_alice.r_closed", "1,1")?;
     let after = a.ids().iter().map(|id| a.ask(*id, started)).collect::<Result<Vec<_>>>()?;
     ensure!(before == after, "a server has started again: {before:?}, {after:?}");
     Ok(())
@@ -462,7 +462,7 @@ fn settings_of_libraries(a: &Arena) -> Result<()> {
     // What she has set in a superuser's session is still hers.
     let lent = session_of(a, 1, "mtm")?;
     lent.run(
-        "SET ROLE r_alice; SET plpgsql.variable_conflict = 'use_column'; SET r.own = '-lent'",
+        "SET ROLE ri_alice; SET plpgsql.variable_conflict = 'use_column'; SET r.own = '-lent'",
     )?;
     lent.run("CREATE TABLE r_set2 PARTITION OF r_set FOR VALUES IN (r_setting())")?;
     lent.run("RESET ROLE; SET r.own = '-own'")?;
@@ -478,13 +478,13 @@ fn settings_of_libraries(a: &Arena) -> Result<()> {
 fn operators_and_roles_of_the_databases_owner(a: &Arena) -> Result<()> {
     let alice = alice(a, 1)?;
     alice.run(
-        "CREATE FUNCTION r_equal(oid, regprocedure) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN PERFORM r_alice.r_probe('operator of the path'); RETURN $1 = $2::oid; END $$;
+        "CREATE FUNCTION r_equal(oid, regprocedure) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN PERFORM ri_alice.r_probe('operator of the path'); RETURN $1 = $2::oid; END $$;
          CREATE OPERATOR public.= (LEFTARG = oid, RIGHTARG = regprocedure, FUNCTION = r_equal);
-         CREATE DOMAIN r_alice.text AS pg_catalog.text CHECK (r_alice.r_true('type of the path'))",
+         CREATE DOMAIN ri_alice.text AS pg_catalog.text CHECK (ri_alice.r_true('type of the path'))",
     )?;
-    a.run(1, "ALTER DATABASE mtm OWNER TO r_alice")?;
+    a.run(1, "ALTER DATABASE mtm OWNER TO ri_alice")?;
     let since = ends(a)?;
-    let settings = "ALTER DATABASE mtm SET search_path = r_alice, public, pg_catalog; ALTER DATABASE mtm SET role = r_alice; ALTER DATABASE mtm SET session_authorization = 'mtm'";
+    let settings = "ALTER DATABASE mtm SET search_path = ri_alice, public, pg_catalog; ALTER DATABASE mtm SET role = ri_alice; ALTER DATABASE mtm SET session_authorization = 'mtm'";
     let result = alice.run(settings).map_err(anyhow::Error::from).and_then(|_| {
         // All its connections are made again.
         let node = a.cluster.node(3)?;
@@ -507,17 +507,17 @@ fn operators_and_roles_of_the_databases_owner(a: &Arena) -> Result<()> {
             "DROP TABLE r_path2",
             // Read before anything runs, by a statement that names a role.
             "CREATE DOMAIN r_reset AS int CHECK (r_true('default of an argument'))",
-            "CREATE FUNCTION r_resets(x r_reset[] DEFAULT '{1}') RETURNS int LANGUAGE sql SET role = 'r_alice' AS 'SELECT 1'",
+            "CREATE FUNCTION r_resets(x r_reset[] DEFAULT '{1}') RETURNS int LANGUAGE sql SET role = 'ri_alice' AS 'SELECT 1'",
         ] {
             own.run(sql).with_context(|| sql)?;
         }
         Ok(())
     });
-    let back = "SET search_path = pg_catalog; SET ROLE none; ALTER DATABASE mtm RESET role; ALTER DATABASE mtm RESET session_authorization; ALTER DATABASE mtm SET search_path = public; ALTER DATABASE mtm OWNER TO mtm; DROP OPERATOR public.=(oid, regprocedure); DROP DOMAIN r_alice.text";
+    let back = "SET search_path = pg_catalog; SET ROLE none; ALTER DATABASE mtm RESET role; ALTER DATABASE mtm RESET session_authorization; ALTER DATABASE mtm SET search_path = public; ALTER DATABASE mtm OWNER TO mtm; DROP OPERATOR public.=(oid, regprocedure); DROP DOMAIN ri_alice.text";
     a.run(1, back)?;
     result?;
     nobody_gained(&said(a, &since)?)?;
-    a.expect("SELECT id FROM r_alice.r_path", "1")
+    a.expect("SELECT id FROM ri_alice.r_path", "1")
 }
 
 /// A parallel worker would not know for whom it works, and what it must not do.
@@ -529,11 +529,11 @@ fn functions_of_indexes_stay_in_their_process(a: &Arena) -> Result<()> {
          CREATE FUNCTION r_starts(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ DECLARE pid int := pg_backend_pid(); BEGIN
            IF current_setting('session_replication_role') = 'replica' THEN
              PERFORM set_config(name, 'on', true) FROM pg_settings WHERE name IN ('force_parallel_mode', 'debug_parallel_query');
-             PERFORM r_alice.r_within(pid);
+             PERFORM ri_alice.r_within(pid);
            END IF; RETURN id; END $$;
          CREATE TABLE r_parallel(id int PRIMARY KEY); CREATE INDEX ON r_parallel(r_starts(id))",
     )?;
     alice.run("INSERT INTO r_parallel VALUES (1)")?;
-    a.expect("SELECT id FROM r_alice.r_parallel", "1")?;
-    a.run(1, "DROP TABLE r_alice.r_parallel").map(drop)
+    a.expect("SELECT id FROM ri_alice.r_parallel", "1")?;
+    a.run(1, "DROP TABLE ri_alice.r_parallel").map(drop)
 }

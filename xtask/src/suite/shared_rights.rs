@@ -32,16 +32,16 @@ fn the_origins_grantor_counts(a: &Arena) -> Result<()> {
     a.run(
         1,
         "CREATE ROLE shr_both LOGIN IN ROLE shr_one, shr_two; CREATE ROLE shr_gets;
-         CREATE TABLE shr_table(id int PRIMARY KEY); SELECT lo_create(70001)",
+         CREATE TABLE shr_table(id int PRIMARY KEY); SELECT lo_create(2000070001)",
     )?;
     let database = format!("CREATE ON DATABASE {DATABASE}");
     let of_parameter = "SELECT paracl FROM pg_parameter_acl WHERE parname = 'log_lock_waits'";
-    let of_object = "SELECT lomacl FROM pg_largeobject_metadata WHERE oid = 70001";
+    let of_object = "SELECT lomacl FROM pg_largeobject_metadata WHERE oid = 2000070001";
     for (right, given_in, rights) in [
         (&*database, DATABASE, OF_DATABASE),
         (&*database, "postgres", OF_DATABASE),
         ("SET ON PARAMETER log_lock_waits", "postgres", of_parameter),
-        ("SELECT ON LARGE OBJECT 70001", DATABASE, of_object),
+        ("SELECT ON LARGE OBJECT 2000070001", DATABASE, of_object),
         (
             "SELECT ON shr_table",
             DATABASE,
@@ -59,7 +59,7 @@ fn the_origins_grantor_counts(a: &Arena) -> Result<()> {
     }
     // Nothing is left that would need them.
     a.run(1, "DROP ROLE shr_one, shr_two, shr_both, shr_gets")?;
-    a.run(1, "DROP TABLE shr_table; SELECT lo_unlink(70001)").map(drop)
+    a.run(1, "DROP TABLE shr_table; SELECT lo_unlink(2000070001)").map(drop)
 }
 
 /// Servers may have had other rights on the database before they were nodes. That stops only what would add to it.

@@ -2,12 +2,13 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::failing::all_are_online;
 use super::failover::all_online;
 use crate::cluster::Kind;
 use crate::process;
 use crate::server::DATABASE;
 use crate::wait::until;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -98,12 +99,20 @@ fn new_rows_are_stored_together(a: &Arena) -> Result<()> {
     let place = |node| -> Result<u64> {
         Ok(a.ask(node, "SELECT pg_current_wal_insert_lsn() - '0/0'")?.parse()?)
     };
-    let before = (place(1)?, place(2)?);
-    a.run(1, "INSERT INTO l_together SELECT generate_series(1, 50000)")?;
-    a.expect("SELECT count(*), sum(id) FROM l_together", "50000,1250025000")?;
-    let (origin, peer) = (place(1)? - before.0, place(2)? - before.1);
-    ensure!(peer * 2 < origin, "the origin has written {origin} bytes, a peer {peer}");
-    Ok(())
+    let mut written = Vec::new();
+    // Autovacuum writes to the same log.
+    for _ in 0..3 {
+        let before = (place(1)?, place(2)?);
+        a.run(1, "INSERT INTO l_together SELECT generate_series(1, 50000)")?;
+        a.expect("SELECT count(*), sum(id) FROM l_together", "50000,1250025000")?;
+        let (origin, peer) = (place(1)? - before.0, place(2)? - before.1);
+        if peer * 2 < origin {
+            return Ok(());
+        }
+        written.push((origin, peer));
+        a.run(1, "TRUNCATE l_together")?;
+    }
+    bail!("bytes that the origin and a peer have written: {written:?}")
 }
 
 /// Each of them has its index entries, and its checks against rows that its origin does not know yet.
@@ -158,7 +167,7 @@ fn rows_stored_together_are_replayed(a: &Arena) -> Result<()> {
         until("the others go on", Duration::from_secs(60), || a.run(node, &write).map(|_| Some(())))
     });
     a.cluster.node(3)?.start()?;
-    all_online(a)?;
+    all_are_online(a)?;
     written?;
     let right = format!("count(*) FILTER (WHERE v IS NOT DISTINCT FROM {value})");
     a.expect(&format!("SELECT count(*), {right}, sum(n) FROM l_pages"), "1200,1200,420000")

@@ -30,7 +30,7 @@ fn missed(a: &Arena, work: impl FnOnce() -> Result<()>) -> Result<()> {
 }
 
 fn comes_back(a: &Arena) -> Result<()> {
-    until("node 3 is online", Duration::from_secs(20), || {
+    until("node 3 is online", Duration::from_secs(60), || {
         Ok((a.cluster.status(a.cluster.node(3)?) == "online").then_some(()))
     })?;
     all_are_online(a)

@@ -340,7 +340,6 @@ fn peers_that_cannot_be_nodes(a: &Arena) -> Result<()> {
     trio.works()
 }
 
-/// What would make the first write fail, or nodes differ for ever, is said at once.
 /// Rows of materialized views count, and those of tables that their owner has added to an extension.
 fn views_and_members_that_differ(a: &Arena) -> Result<()> {
     if skip(a) {
@@ -365,6 +364,7 @@ fn views_and_members_that_differ(a: &Arena) -> Result<()> {
     )
 }
 
+/// What would make the first write fail, or nodes differ for ever, is said at once.
 fn databases_that_differ(a: &Arena) -> Result<()> {
     if skip(a) {
         return Ok(());

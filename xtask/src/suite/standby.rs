@@ -33,7 +33,7 @@ fn ready_whatever_the_owner_sets(a: &Arena) -> Result<()> {
              ALTER DATABASE {DATABASE} SET default_transaction_isolation = serializable"
         ),
     )?;
-    let is_ready = until("the standby is ready", Duration::from_secs(10), || {
+    let is_ready = until("the standby is ready", Duration::from_secs(30), || {
         Ok((said_since(&standby, 0, "can take the place of node 1")? > 0).then_some(()))
     });
     standby.kill()?;

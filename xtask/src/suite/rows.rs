@@ -175,7 +175,7 @@ fn range_and_multirange_types(a: &Arena) -> Result<()> {
 }
 
 fn extension_types(a: &Arena) -> Result<()> {
-    a.run(1, "CREATE EXTENSION hstore; CREATE EXTENSION citext; CREATE TABLE r_ext(id citext PRIMARY KEY, h hstore)")?;
+    a.run(1, "CREATE EXTENSION IF NOT EXISTS hstore; CREATE EXTENSION IF NOT EXISTS citext; CREATE TABLE r_ext(id citext PRIMARY KEY, h hstore)")?;
     a.run(2, "INSERT INTO r_ext VALUES ('Key', 'a=>1, b=>NULL')")?;
     a.run(3, "UPDATE r_ext SET h = h || 'c=>3' WHERE id = 'KEY'")?;
     a.expect("SELECT id, h -> 'c', h ? 'b' FROM r_ext", "Key,3,t")
@@ -407,11 +407,11 @@ fn xml_keeps_its_declaration(a: &Arena) -> Result<()> {
     if !a.built_with("--with-libxml")? {
         return Ok(());
     }
-    let session = owner(a, "r_xml")?;
+    let session = owner(a, "xml_owner")?;
     session.run("CREATE DOMAIN d AS xml; CREATE TABLE t(x xml, d d)")?;
     session
         .run(&format!("INSERT INTO t VALUES ('{VALUE}', '<a>é</a>'), ('{VALUE}', '{VALUE}')"))?;
-    a.expect("SELECT count(*) FROM r_xml.t WHERE x::text = d::text", "1")?;
-    a.run(2, "DELETE FROM r_xml.t WHERE x::text <> d::text")?;
-    a.expect("SELECT d::text FROM r_xml.t", VALUE)
+    a.expect("SELECT count(*) FROM xml_owner.t WHERE x::text = d::text", "1")?;
+    a.run(2, "DELETE FROM xml_owner.t WHERE x::text <> d::text")?;
+    a.expect("SELECT d::text FROM xml_owner.t", VALUE)
 }

@@ -208,6 +208,21 @@ impl Cluster {
         }
     }
 
+    /// New servers in the places of these. Each one's log stays beside the new one, as `NAME.log`.
+    ///
+    /// # Errors
+    /// As [`Self::create`].
+    pub fn renew(&mut self, name: &str) -> Result<()> {
+        self.each(|server| {
+            server.kill()?;
+            std::fs::rename(&server.log, server.log.with_file_name(format!("{name}.log")))
+                .and_then(|()| std::fs::remove_dir_all(&server.data))
+                .with_context(|| format!("cannot clear away node {}", server.id))
+        })?;
+        self.make(&crate::host::repository(), None)?;
+        self.save()
+    }
+
     fn lay_out(order: &Order) -> Result<Self> {
         if order.nodes == 0 || order.nodes > 16 {
             bail!("a cluster has 1 to 16 nodes, not {}", order.nodes);

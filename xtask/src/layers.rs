@@ -88,6 +88,9 @@ pub struct Options {
     /// So many clusters work through the cluster checks at the same time (default: 2 for all layers, else 1).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8))]
     clusters: Option<u8>,
+    /// cluster: each group of checks goes on with the servers of the one before, and all that is in them.
+    #[arg(long)]
+    reuse: bool,
     /// A setting for every node.
     #[arg(long, value_name = "name=value", value_parser = crate::cli::setting)]
     set: Vec<(String, String)>,
@@ -329,6 +332,7 @@ fn plan(options: &Options, filter: Vec<String>) -> Result<Plan> {
         plain: options.plain,
         port: options.port,
         clusters: clusters(options).into(),
+        reuse: options.reuse,
     })
 }
 

@@ -1,7 +1,7 @@
 //! Checks of a real cluster: many named checks, in groups. Several clusters work through the groups at
 //! the same time, since most checks wait more than they compute.
 //!
-//! A check acts as clients do and asks every node what it sees. After each group all tables, all
+//! A check acts as clients do and asks every node what it sees. Each group has new servers. After it all tables, all
 //! definitions and all prepared transactions are compared. A check that leaves the cluster unable
 //! to write fails, and the cluster is restarted for the next one.
 
@@ -317,6 +317,8 @@ pub struct Plan {
     pub port: Option<u16>,
     /// So many clusters at the same time, if there are as many groups of checks.
     pub clusters: usize,
+    /// Groups find what earlier ones have left, in place of new servers.
+    pub reuse: bool,
 }
 
 /// How many checks passed and failed.
@@ -448,7 +450,11 @@ fn work(
         arena.cluster.nodes = (1..=3).map(|id| Server { id, ..only.clone() }).collect();
     }
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+    let mut last = None;
     while let Some(group) = next() {
+        if let Some(last) = last.replace(group[0].group).filter(|_| !plan.reuse && !plan.plain) {
+            arena.cluster.renew(last)?;
+        }
         run_group(&mut arena, &group, order, tally)?;
     }
     if plan.keep || tally.failed > 0 {

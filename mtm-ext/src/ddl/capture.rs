@@ -120,7 +120,7 @@ pub(super) unsafe fn concerns_others(
                 let copy = stmt.cast::<pg_sys::CopyStmt>();
                 (*copy).is_from && has_rows((*copy).relation)
             }
-            (Scope::Local, _) => false,
+            (Scope::Local, _) => super::maintenance::may_validate(stmt),
             (Scope::Rows, _) => {
                 let truncate = stmt.cast::<pg_sys::TruncateStmt>();
                 elements::<pg_sys::RangeVar>((*truncate).relations).into_iter().any(|t| has_rows(t))

@@ -1,8 +1,10 @@
 //! CLUSTER and VACUUM FULL write one node's files anew. What they change in the catalog meanwhile is for all nodes:
 //! the mark on the index by which a table is clustered, and invalid indexes that are valid afterwards.
 
-use super::captured::{Before, Captured, Mark};
-use super::concurrently::{announce_repaired, invalid_where, queried_oids, replicate};
+use super::captured::{Before, Captured, Mark, Name};
+use super::concurrently::{
+    announce_repaired, invalid_indexes, invalid_where, queried_oids, replicate,
+};
 use super::permission_checks::{Right, has, locked};
 use super::{applying, context, temporary_dependencies};
 use crate::pg::parse::{bytes, elements, look_up, quoted, tag};
@@ -37,29 +39,56 @@ pub(super) unsafe fn flush_for_vacuum(stmt: *const pg_sys::Node) {
 /// # Safety
 /// `stmt` is a utility statement that is about to run.
 pub(super) unsafe fn before(stmt: *const pg_sys::Node) -> Option<Captured> {
+    // SAFETY: the caller's promise.
+    let (tables, marked) = unsafe { rewritten(stmt) }?;
+    // An older release would write its own table anew.
+    if !session::writes(Protocol::THIRD) {
+        return None;
+    }
+    let before =
+        Before { invalid: invalid_of(&tables), marks: marked.map(|table| (table, marks(table))) };
+    (!before.invalid.is_empty() || marked.is_some()).then_some(Captured::Maintained(before))
+}
+
+/// Whether a statement that acts on this node may make an index valid that is invalid on all.
+///
+/// # Safety
+/// As [`before`].
+pub(super) unsafe fn may_validate(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise; it is read as what its tag says.
+    unsafe {
+        match tag(stmt) {
+            NodeTag::T_ReindexStmt => !invalid_indexes(stmt.cast()).is_empty(),
+            _ => rewritten(stmt).is_some_and(|(tables, _)| !invalid_of(&tables).is_empty()),
+        }
+    }
+}
+
+/// The tables that CLUSTER or VACUUM FULL names, and the one of them whose index it marks.
+unsafe fn rewritten(stmt: *const pg_sys::Node) -> Option<(Vec<Oid>, Option<Oid>)> {
     // SAFETY: each arm reads the node as what its tag says.
-    let (tables, marked) = unsafe {
+    unsafe {
         match tag(stmt) {
             NodeTag::T_ClusterStmt => {
                 let stmt = &*stmt.cast::<pg_sys::ClusterStmt>();
                 let table = (!stmt.relation.is_null()).then(|| look_up(stmt.relation));
-                (Vec::from_iter(table), table.filter(|_| !stmt.indexname.is_null()))
+                Some((Vec::from_iter(table), table.filter(|_| !stmt.indexname.is_null())))
             }
             NodeTag::T_VacuumStmt => {
                 let stmt = &*stmt.cast::<pg_sys::VacuumStmt>();
                 let options = elements::<pg_sys::DefElem>(stmt.options);
                 options.into_iter().find(|option| bytes((**option).defname) == b"full")?;
                 let tables = elements::<pg_sys::VacuumRelation>(stmt.rels).into_iter();
-                (tables.map(|table| look_up((*table).relation)).collect(), None)
+                Some((tables.map(|table| look_up((*table).relation)).collect(), None))
             }
-            _ => return None,
+            _ => None,
         }
-    };
-    // An older release would write its own table anew.
-    if !session::writes(Protocol::THIRD) {
-        return None;
     }
-    let within = match &tables[..] {
+}
+
+/// The invalid indexes that this user may rebuild: of these tables, or of all if there are none.
+fn invalid_of(tables: &[Oid]) -> Vec<Name> {
+    let within = match tables {
         [] => "true".to_owned(),
         _ => tables.iter().map(|table| of_table(*table)).collect::<Vec<_>>().join(" OR "),
     };
@@ -67,11 +96,7 @@ pub(super) unsafe fn before(stmt: *const pg_sys::Node) -> Option<Captured> {
     // SAFETY: a variable of this process.
     let user = unsafe { pg_sys::GetUserId() };
     let invalid = invalid.into_iter().filter(|index| has(*index, Right::Rebuild, user));
-    let before = Before {
-        invalid: invalid.map(catalog::names).collect(),
-        marks: marked.map(|table| (table, marks(table))),
-    };
-    (!before.invalid.is_empty() || marked.is_some()).then_some(Captured::Maintained(before))
+    invalid.map(catalog::names).collect()
 }
 
 /// The condition that an index belongs to a table or to one of its partitions. Takes no lock: the statement may

@@ -4,7 +4,7 @@
 //! server pass through our hooks untouched. So what a statement began is kept here and not in the
 //! hooks, and is forgotten with the (sub)transaction in which it began.
 
-use super::captured::Captured;
+use super::captured::{Captured, Name};
 use super::effects::{Effect, Effects};
 use super::writes_in_rewrites::Rewrites;
 use super::{changed_objects, session, touched_relations};
@@ -118,6 +118,18 @@ pub(super) fn with_rewrites<R>(work: impl FnOnce(&mut [&mut Rewrites]) -> R) -> 
         let all = all.iter_mut().map(|entry| &mut entry.running);
         let whole = all.filter(|running| running.is_of_origin && !running.is_part);
         work(&mut whole.map(|running| &mut running.rewrites).collect::<Vec<_>>())
+    })
+}
+
+/// Takes from the running statements those of their invalid indexes that are not so any more.
+pub(super) fn take_rebuilt(is_valid: impl Fn(&Name) -> bool) -> Vec<Name> {
+    RUNNING.with_borrow_mut(|all| {
+        let lists = all.iter_mut().filter_map(|entry| match entry.running.captured.as_mut()? {
+            Captured::Repaired(invalid) => Some(invalid),
+            Captured::Maintained(before) => Some(&mut before.invalid),
+            _ => None,
+        });
+        lists.flat_map(|list| list.extract_if(.., |name| is_valid(name))).collect()
     })
 }
 

@@ -6,6 +6,7 @@
 use super::flag::Flag;
 use super::permission_checks::{Right, locked};
 use crate::pg::compat;
+use crate::pg::parse::oids;
 use pgrx::pg_sys;
 use std::cell::{Cell, RefCell};
 
@@ -143,6 +144,7 @@ pub(crate) unsafe fn refill(view: *const pg_sys::RangeVar, empty: bool) {
     }
     if empty {
         give_new_files(relation);
+        validate_indexes(relation);
     }
     // SAFETY: it is a materialized view, locked exclusively.
     unsafe { SetMatViewPopulatedState(relation, true) };
@@ -150,6 +152,19 @@ pub(crate) unsafe fn refill(view: *const pg_sys::RangeVar, empty: bool) {
     unsafe { pg_sys::table_close(relation, pg_sys::NoLock as i32) };
     // SAFETY: inside a transaction; makes the new state visible to what follows.
     unsafe { pg_sys::CommandCounterIncrement() };
+}
+
+/// The origin's REFRESH has made them all valid. Emptying does not do that to unique ones.
+fn validate_indexes(view: pg_sys::Relation) {
+    // SAFETY: the view is open, empty and locked exclusively.
+    unsafe {
+        pg_sys::CommandCounterIncrement();
+        for index in oids(pg_sys::RelationGetIndexList(view)) {
+            if !pg_sys::get_index_isvalid(index) {
+                compat::rebuild_index(index, pg_sys::get_rel_persistence(index));
+            }
+        }
+    }
 }
 
 /// Empties a relation that we hold exclusively; the old files come back if the transaction aborts.

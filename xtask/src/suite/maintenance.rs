@@ -4,11 +4,17 @@
 use super::arena::Arena;
 use super::checks;
 use super::concurrently::indexes;
+use super::on_the_side::owner;
+use crate::wait::until;
 use anyhow::{Result, ensure};
+use std::time::Duration;
 
 checks!("maintenance":
     cluster_marks_the_index_everywhere,
     an_index_that_a_rewrite_makes_valid,
+    an_index_made_valid_before_a_failure,
+    an_index_that_a_refresh_makes_valid,
+    no_index_is_made_valid_past_the_cluster,
     event_triggers_see_only_users,
     event_triggers_forbid_only_users,
     copies_of_an_index_are_rebuilt_on_their_node,
@@ -65,6 +71,82 @@ fn an_index_that_a_rewrite_makes_valid(a: &Arena) -> Result<()> {
         a.run(1, "DROP INDEX mt_valid_v; INSERT INTO mt_valid VALUES (1, 0)")?;
     }
     a.run(1, "DROP TABLE mt_valid").map(drop)
+}
+
+/// These statements commit table by table.
+fn an_index_made_valid_before_a_failure(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE SCHEMA mt_midway; CREATE TABLE mt_midway.p(id int PRIMARY KEY, v int) PARTITION BY LIST (id);
+         CREATE TABLE mt_midway.one PARTITION OF mt_midway.p FOR VALUES IN (1);
+         CREATE TABLE mt_midway.two PARTITION OF mt_midway.p FOR VALUES IN (2);
+         INSERT INTO mt_midway.p VALUES (2, 0)",
+    )?;
+    a.on(1)?.refused("CREATE INDEX CONCURRENTLY ON mt_midway.two((1 / v))")?;
+    for rebuild in ["REINDEX TABLE mt_midway.p", "VACUUM FULL mt_midway.one, mt_midway.two"] {
+        a.run(1, "INSERT INTO mt_midway.one VALUES (1, 0)")?;
+        a.on(1)?.refused("CREATE INDEX CONCURRENTLY one_v ON mt_midway.one((1 / v))")?;
+        a.run(1, "DELETE FROM mt_midway.one")?;
+        // A rebuild would index the deleted row, too, while somebody may see it.
+        for id in a.ids() {
+            until("the deleted row is gone", Duration::from_secs(30), || {
+                a.run(id, "VACUUM mt_midway.one")?;
+                Ok((a.ask(id, "SELECT pg_relation_size('mt_midway.one')")? == "0").then_some(()))
+            })?;
+        }
+        let error = a.on(2)?.refused(rebuild)?;
+        ensure!(error.state == "22012", "{rebuild}: {error}");
+        ensure!(!a.same(&indexes("mt_midway.one"))?.contains("invalid"), "invalid after {rebuild}");
+        a.run(1, "DROP INDEX mt_midway.one_v")?;
+    }
+    a.run(1, "DROP SCHEMA mt_midway CASCADE").map(drop)
+}
+
+fn an_index_that_a_refresh_makes_valid(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE mt_source(id int PRIMARY KEY, v int); INSERT INTO mt_source VALUES (1, 0), (2, 0);
+         CREATE MATERIALIZED VIEW mt_view AS TABLE mt_source",
+    )?;
+    a.on(1)?.refused("CREATE UNIQUE INDEX CONCURRENTLY ON mt_view(v)")?;
+    a.run(1, "UPDATE mt_source SET v = id")?;
+    a.run(2, "REFRESH MATERIALIZED VIEW mt_view")?;
+    ensure!(!a.same(&indexes("mt_view"))?.contains("invalid"), "it is still invalid");
+    a.expect("SET enable_seqscan = off; SELECT id FROM mt_view WHERE v = 2", "2")?;
+    a.run(1, "DROP TABLE mt_source CASCADE").map(drop)
+}
+
+/// A unique index that counts on one node only would refuse rows there that the others have committed.
+fn no_index_is_made_valid_past_the_cluster(a: &Arena) -> Result<()> {
+    let session = owner(a, "mt_past")?;
+    let port = a.cluster.node(3)?.port;
+    session.run(&format!(
+        "CREATE TABLE t(id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 0), (2, 0);
+         CREATE FUNCTION rebuilds() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('port') = '{port}' THEN REINDEX TABLE mt_past.t; END IF; RETURN 1; END $$;
+         CREATE FUNCTION calls(int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN mt_past.rebuilds(); END $$;
+         CREATE TABLE other(id int PRIMARY KEY); INSERT INTO other VALUES (1);
+         CREATE TABLE indexed(id int PRIMARY KEY); CREATE INDEX ON indexed(calls(id))"
+    ))?;
+    session.refused("CREATE UNIQUE INDEX CONCURRENTLY t_v ON t(v)")?;
+    session.run("UPDATE t SET v = id")?;
+    session.run("INSERT INTO indexed VALUES (1)")?;
+    let error = session.refused("CREATE INDEX ON other(calls(id))")?;
+    ensure!(error.state == "0A000", "{error}");
+    session.run("SET application_name = mtm_admin")?;
+    for rebuild in [
+        "REINDEX INDEX t_v",
+        "REINDEX INDEX CONCURRENTLY t_v",
+        "REINDEX SCHEMA mt_past",
+        "VACUUM FULL t",
+        "CLUSTER t USING t_pkey",
+    ] {
+        let error = session.refused(rebuild)?;
+        ensure!(error.state == "42501", "{rebuild}: {error}");
+    }
+    session.run("REINDEX INDEX t_pkey")?;
+    ensure!(a.same(&indexes("mt_past.t"))?.contains("invalid"), "it has become valid");
+    a.run(1, "DROP SCHEMA mt_past CASCADE").map(drop)
 }
 
 /// Runs statements on node 2, for which it opens sessions on the others, while there is an event trigger.

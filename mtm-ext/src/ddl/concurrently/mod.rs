@@ -26,7 +26,7 @@ pub(super) use apply::{apply, create_unused};
 pub(crate) use steps::perform;
 
 use super::captured::Name;
-use super::{context, emit, generated_names, mark_replicable};
+use super::{context, emit, generated_names, mark_replicable, statement_stack};
 use crate::pg::parse::{self, bytes, c_text, elements, tag};
 use crate::pg::{catalog, compat, session, sqlrun};
 use crate::report;
@@ -145,6 +145,12 @@ pub(super) unsafe fn begin(stmt: *const pg_sys::Node, text: &[u8], flags: Flags)
 
 /// Before each commit of this session. What fails here is forgotten.
 pub(crate) fn before_commit() {
+    // A statement about several tables commits each by itself, and may fail at the next one.
+    announce_repaired(statement_stack::take_rebuilt(|name| {
+        // SAFETY: inside a transaction, which is to see what it has written.
+        unsafe { pg_sys::CommandCounterIncrement() };
+        valid_index(name).is_some()
+    }));
     let Some(mut work) = UNDER_WAY.take() else { return };
     if !work.ends {
         work.commits += 1;
@@ -312,12 +318,15 @@ pub(super) fn invalid_where(within: &str) -> Vec<pg_sys::Oid> {
     ))
 }
 
+fn valid_index((schema, name): &Name) -> Option<pg_sys::Oid> {
+    catalog::find(schema, name).filter(|index| steps::State::of(*index).is_some_and(|it| it.valid))
+}
+
 /// After a REINDEX, which is every node's own: what has become valid here does so everywhere.
 pub(super) fn announce_repaired(invalid: Vec<Name>) {
-    for (schema, name) in invalid {
-        let is_valid =
-            |index: &pg_sys::Oid| steps::State::of(*index).is_some_and(|state| state.valid);
-        let Some(index) = catalog::find(&schema, &name).filter(is_valid) else { continue };
+    for name in invalid {
+        let Some(index) = valid_index(&name) else { continue };
+        let (schema, name) = name;
         if leftovers::is_one(index) {
             leftovers::keep_invalid(index);
             continue;

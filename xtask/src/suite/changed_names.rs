@@ -34,6 +34,7 @@ checks!("changed_names":
     tables_that_take_a_name_meanwhile,
     parts_of_local_tables_stay_local,
     rights_in_a_race,
+    notes_of_nodes_are_no_data,
     tables_that_are_dropped_on_one_node,
     relations_of_others_are_dropped,
     large_objects_written_by_an_old_expression,
@@ -537,6 +538,20 @@ fn large_objects_written_by_an_old_expression(a: &Arena) -> Result<()> {
     a.expect(&format!("SELECT encode(lo_get({object}), 'escape')"), "bbbb")?;
     session.run(&format!("SELECT lo_unlink({object}); DROP DOMAIN d"))?;
     Ok(())
+}
+
+/// Who may write all data could change the definitions of others' sequences, on one node.
+fn notes_of_nodes_are_no_data(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE cn_noted (id serial)")?;
+    let counts = "SELECT (SELECT count(*) FROM mtm.sequence_definitions), (SELECT count(*) FROM mtm.full_identities)";
+    let before = a.ask(1, counts)?;
+    a.run(
+        1,
+        "SET ROLE pg_write_all_data; DELETE FROM mtm.sequence_definitions; DELETE FROM mtm.full_identities",
+    )?;
+    let after = a.ask(1, &format!("SET ROLE pg_read_all_data; {counts}"))?;
+    ensure!(after == before && !before.starts_with("0,"), "{before}, then {after}");
+    a.run(1, "DROP TABLE cn_noted").map(drop)
 }
 
 /// No rights at all are a list of rights, too; and what DROP OWNED has found local may be common on the peers.

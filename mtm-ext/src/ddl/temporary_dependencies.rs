@@ -26,6 +26,8 @@ const RULES: u32 = 2618;
 struct Dependency {
     writer: pg_sys::TransactionId,
     object: Object,
+    /// Whether it is one of its columns that needs the other.
+    by_column: bool,
     needs: Object,
     /// Which column of it, or 0.
     column: u32,
@@ -224,6 +226,13 @@ pub(super) fn needed(class: pg_sys::Oid, object: pg_sys::Oid) -> Vec<catalog::Ob
     found
 }
 
+/// What needs this object by itself, and whether for one of its columns.
+pub(super) fn needing(object: Object) -> Vec<(Object, bool)> {
+    let mut found = Vec::new();
+    scan(Rows::Needing(object), |row| found.push((row.object, row.by_column)));
+    found
+}
+
 /// Whether an object goes with another one, as an index does with its table.
 pub(super) fn belongs(object: Object, to: Object) -> bool {
     let mut found = false;
@@ -242,11 +251,12 @@ fn scan_as_of(snapshot: pg_sys::Snapshot, rows: Rows, mut each: impl FnMut(&Depe
     // column of what depends, the same of what it needs, and a letter.
     let look = |row: pg_sys::HeapTuple| unsafe {
         let data = pg_sys::GETSTRUCT(row).cast::<u32>();
-        let [class, object, _, needed_class, needed, column] = *data.cast::<[u32; 6]>();
+        let [class, object, part, needed_class, needed, column] = *data.cast::<[u32; 6]>();
         let kind = *data.add(6).cast::<u8>();
         each(&Dependency {
             writer: catalog::writer(row),
             object: (class.into(), object.into()),
+            by_column: part != 0,
             needs: (needed_class.into(), needed.into()),
             column,
             internal: kind == b'i',

@@ -179,6 +179,9 @@ unsafe extern "C-unwind" fn before(
             }
             Running::default()
         });
+    } else if !derived && guesses() {
+        // SAFETY: the server's argument.
+        renamed = unsafe { lock_holders::renamed::of((*pstmt).utilityStmt) };
     }
     // SAFETY: the server's argument.
     let hashed = if origin { unsafe { super::passwords::with_verifier(pstmt) } } else { None };
@@ -416,7 +419,10 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
         crate::rows::large_objects::check_functions();
     }
     if let Some(renamed) = running.renamed {
-        lock_holders::renamed::confirm(renamed, &running.effects);
+        if running.is_of_origin {
+            lock_holders::renamed::confirm(renamed, &running.effects);
+        }
+        lock_holders::renamed::lock(renamed);
     }
     if running.is_of_origin && running.captured.is_some() && of_nodes::is_admin() {
         crate::report::error(

@@ -86,6 +86,7 @@ mod peers;
 mod promises;
 mod recipes;
 mod referee;
+mod renames;
 mod renewal;
 mod repairs;
 mod replay;
@@ -235,6 +236,7 @@ const GROUPS: &[&[Check]] = &[
     endless::CHECKS,
     on_the_side::CHECKS,
     changed_names::CHECKS,
+    renames::CHECKS,
     callers::CHECKS,
     returning::CHECKS,
     peers::CHECKS,

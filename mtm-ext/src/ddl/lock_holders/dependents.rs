@@ -24,16 +24,6 @@ pub(super) const DROPPED_WITH: &str = "WITH RECURSIVE gone(class, object, is_who
        UNION ALL SELECT polrelid FROM pg_policy WHERE oid = object AND class = 'pg_policy'::regclass \
      ) tables WHERE found <> 0";
 
-/// Tables with a column of type or domain `$2`, or of one that contains it, if it is this user's.
-pub(super) const WITH_COLUMNS_OF: &str = "WITH RECURSIVE types(type) AS ( \
-       SELECT oid FROM pg_type WHERE oid = $2 AND $3 = '' AND pg_has_role(typowner, 'USAGE') \
-       UNION SELECT coalesce(reltype, objid) FROM types JOIN pg_depend ON refclassid = $1 AND refobjid = type \
-         LEFT JOIN pg_class c ON classid = 'pg_class'::regclass AND c.oid = objid AND objsubid > 0 \
-        WHERE classid = $1 OR reltype <> 0 ) \
-     SELECT DISTINCT objid FROM types JOIN pg_depend ON refclassid = $1 AND refobjid = type \
-       JOIN pg_class c ON c.oid = objid \
-      WHERE classid = 'pg_class'::regclass AND objsubid > 0 AND relkind IN ('r', 'p')";
-
 /// The tables in schema `$2`, if it is this user's.
 pub(super) const IN_SCHEMA: &str = "SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
      WHERE $1 = 'pg_namespace'::regclass AND n.oid = $2 AND $3 = '' AND relkind IN ('r', 'p') \
@@ -47,6 +37,34 @@ pub(super) const TYPED: &str = "SELECT t.oid FROM pg_class t JOIN pg_class c ON 
 pub(super) const OWNED: &str = "SELECT objid FROM pg_shdepend JOIN pg_database d ON d.oid = dbid \
      WHERE refclassid = $1 AND refobjid = $2 AND $3 = '' AND deptype = 'o' AND pg_has_role($2, 'USAGE') \
      AND datname = current_database() AND classid = 'pg_class'::regclass";
+
+/// Tables and materialized views with a column of this type or domain, or of one that contains it: those that are there
+/// now, whatever the transaction's snapshot shows.
+pub(super) fn with_columns_of(of: Oid) -> Vec<Oid> {
+    let (mut types, mut tables, mut next) = (vec![of], Vec::new(), 0);
+    while let Some(&of) = types.get(next) {
+        next += 1;
+        for ((class, object), by_column) in
+            temporary_dependencies::needing((pg_sys::TypeRelationId, of))
+        {
+            let outer = match class {
+                pg_sys::TypeRelationId => object,
+                // SAFETY: cache look-ups, which give 0 for what is gone.
+                pg_sys::RelationRelationId if by_column => unsafe {
+                    if b"rpm".contains(&(pg_sys::get_rel_relkind(object) as u8)) {
+                        tables.push(object);
+                    }
+                    pg_sys::get_rel_type_id(object)
+                },
+                _ => continue,
+            };
+            if outer != pg_sys::InvalidOid && !types.contains(&outer) {
+                types.push(outer);
+            }
+        }
+    }
+    tables
+}
 
 /// The word that tells [`DROPPED_WITH`] how far to go.
 pub(super) fn reach(behavior: DropBehavior::Type) -> &'static str {

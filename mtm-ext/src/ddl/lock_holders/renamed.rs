@@ -1,6 +1,7 @@
 //! What a statement gives another name is what its locks were taken for. The server looks the name up anew, after our waits.
 
 use super::dependents::{self, Object};
+use super::tables;
 use crate::ddl::effects::Effects;
 use crate::pg::parse::tag;
 use crate::report;
@@ -55,5 +56,27 @@ pub(in crate::ddl) fn confirm((class, object): Object, effects: &Effects) {
             "When the statement began, it meant something else.",
             "Retry the transaction.",
         );
+    }
+}
+
+/// After the statement: takes the locks that it has left out because its user did not seem to have the right. The server
+/// has asked later. Who uses the old name is waited for now, which is as good: nobody sees the new one yet.
+pub(in crate::ddl) fn lock((class, object): Object) {
+    let alone = pg_sys::AccessExclusiveLock.cast_signed();
+    // SAFETY: a cache look-up, and locks of this transaction.
+    unsafe {
+        let mut tables = match class {
+            _ if object == pg_sys::InvalidOid => return,
+            pg_sys::AuthIdRelationId => return pg_sys::LockSharedObject(class, object, 0, alone),
+            pg_sys::NamespaceRelationId => tables::lock_schema(object),
+            _ => {
+                if pg_sys::type_is_enum(object) {
+                    pg_sys::LockDatabaseObject(class, object, 0, alone);
+                }
+                dependents::with_columns_of(object)
+            }
+        };
+        tables.sort_unstable_by_key(|table| table.to_u32());
+        tables.into_iter().for_each(|table| pg_sys::LockRelationOid(table, tables::NAMES));
     }
 }

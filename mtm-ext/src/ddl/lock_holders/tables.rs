@@ -12,6 +12,8 @@ use pgrx::spi;
 
 /// The lock that lets nobody else in.
 const ALL: i32 = pg_sys::AccessExclusiveLock.cast_signed();
+/// The lock under which nobody writes or locks rows: either goes to other nodes with names that are to change.
+pub(super) const NAMES: i32 = pg_sys::ExclusiveLock.cast_signed();
 /// The lock of triggers and foreign keys.
 const ROWS: i32 = pg_sys::ShareRowExclusiveLock.cast_signed();
 /// The lock of a new index.
@@ -59,7 +61,7 @@ impl Tables {
                 }
                 NodeTag::T_AlterDomainStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterDomainStmt>();
-                    tables.columns(ObjectType::OBJECT_DOMAIN, alter.typeName.cast());
+                    tables.columns(ObjectType::OBJECT_DOMAIN, alter.typeName.cast(), INDEX);
                 }
                 NodeTag::T_AlterSeqStmt => {
                     tables.named((*stmt.cast::<pg_sys::AlterSeqStmt>()).sequence, ROWS, 0);
@@ -100,7 +102,7 @@ impl Tables {
                     if rename.renameType == ObjectType::OBJECT_SCHEMA {
                         let schema = pg_sys::get_namespace_oid(rename.subname, true);
                         let schema = (pg_sys::NamespaceRelationId, schema);
-                        tables.found(dependents::IN_SCHEMA, schema, b"", INDEX);
+                        tables.found(dependents::IN_SCHEMA, schema, b"", NAMES);
                     }
                 }
                 NodeTag::T_AlterObjectSchemaStmt => {
@@ -127,16 +129,16 @@ impl Tables {
                 NodeTag::T_AlterEnumStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterEnumStmt>();
                     if !alter.oldVal.is_null() {
-                        self.columns(ObjectType::OBJECT_TYPE, alter.typeName.cast());
+                        self.columns(ObjectType::OBJECT_TYPE, alter.typeName.cast(), NAMES);
                     }
                 }
                 NodeTag::T_RenameStmt => {
                     let rename = &*stmt.cast::<pg_sys::RenameStmt>();
-                    self.columns(rename.renameType, rename.object);
+                    self.columns(rename.renameType, rename.object, NAMES);
                 }
                 NodeTag::T_AlterObjectSchemaStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterObjectSchemaStmt>();
-                    self.columns(alter.objectType, alter.object);
+                    self.columns(alter.objectType, alter.object, NAMES);
                 }
                 // The fields of a composite value travel by position.
                 NodeTag::T_AlterTableStmt => {
@@ -145,12 +147,7 @@ impl Tables {
                     let mut commands = elements::<pg_sys::AlterTableCmd>(alter.cmds).into_iter();
                     if commands.any(|command| moves.contains(&(*command).subtype)) {
                         let of = pg_sys::get_rel_type_id(look_up(alter.relation));
-                        self.found(
-                            dependents::WITH_COLUMNS_OF,
-                            (pg_sys::TypeRelationId, of),
-                            b"",
-                            INDEX,
-                        );
+                        self.with_columns_of(of, NAMES);
                     }
                 }
                 _ => {}
@@ -169,7 +166,7 @@ impl Tables {
         unsafe {
             lock_renamed_role(stmt);
             let inside = lock_renamed_schema(stmt);
-            inside.into_iter().for_each(|relation| tables.add(relation, INDEX));
+            inside.into_iter().for_each(|relation| tables.add(relation, NAMES));
             tables.written_by_name(stmt);
         }
         // In the same order everywhere.
@@ -399,12 +396,19 @@ impl Tables {
     ///
     /// # Safety
     /// `object` is what the parser makes for this kind, which may be another one.
-    unsafe fn columns(&mut self, kind: ObjectType::Type, object: *mut pg_sys::Node) {
+    unsafe fn columns(&mut self, kind: ObjectType::Type, object: *mut pg_sys::Node, mode: i32) {
         if matches!(kind, ObjectType::OBJECT_TYPE | ObjectType::OBJECT_DOMAIN) {
             // SAFETY: the caller's promise.
-            if let Some(of) = unsafe { dependents::named(kind, object) } {
-                self.found(dependents::WITH_COLUMNS_OF, of, b"", INDEX);
+            if let Some((_, of)) = unsafe { dependents::named(kind, object) } {
+                self.with_columns_of(of, mode);
             }
+        }
+    }
+
+    /// The same of a type that was found, if it is this user's.
+    fn with_columns_of(&mut self, of: Oid, mode: i32) {
+        if owns_type(of) {
+            self.of_any_owner(dependents::with_columns_of(of), mode);
         }
     }
 
@@ -492,7 +496,11 @@ impl Tables {
 
     /// What a query says of an object.
     fn found(&mut self, query: &str, object: Object, name: &[u8], mode: i32) {
-        for oid in ask(query, object, name) {
+        self.of_any_owner(ask(query, object, name), mode);
+    }
+
+    fn of_any_owner(&mut self, tables: Vec<Oid>, mode: i32) {
+        for oid in tables {
             // SAFETY: inside a transaction; the table exists.
             let may_lock = exists(oid) && unsafe { may_drop(oid) };
             self.merge(Table { oid, mode, may_lock });
@@ -519,6 +527,20 @@ fn ask(query: &str, (class, object): Object, name: &[u8]) -> Vec<Oid> {
 fn exists(table: Oid) -> bool {
     // SAFETY: a cache look-up inside a transaction.
     unsafe { !pg_sys::get_rel_name(table).is_null() }
+}
+
+/// Whether a type is there, and this user's.
+fn owns_type(of: Oid) -> bool {
+    // SAFETY: inside a transaction; the row is read before it is given back.
+    unsafe {
+        let row = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::TYPEOID as i32, of.into());
+        if row.is_null() {
+            return false;
+        }
+        let owner = (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_type>()).typowner;
+        pg_sys::ReleaseSysCache(row);
+        pg_sys::has_privs_of_role(pg_sys::GetUserId(), owner)
+    }
 }
 
 const PARTNERS: &str = "SELECT CASE conrelid WHEN $2 THEN confrelid ELSE conrelid END \
@@ -586,6 +608,14 @@ unsafe fn lock_renamed_schema(stmt: *const pg_sys::Node) -> Vec<Oid> {
         {
             return Vec::new();
         }
+        lock_schema(schema)
+    }
+}
+
+/// The same of a schema that was found, whoever owns it.
+pub(super) fn lock_schema(schema: Oid) -> Vec<Oid> {
+    // SAFETY: catalog look-ups, and a lock of this transaction.
+    unsafe {
         let mode = pg_sys::AccessExclusiveLock.cast_signed();
         pg_sys::LockDatabaseObject(pg_sys::NamespaceRelationId, schema, 0, mode);
         let mut inside = catalog::members(pg_sys::RelationRelationId, schema);

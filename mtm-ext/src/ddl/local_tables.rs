@@ -8,7 +8,7 @@ use super::effects::Effects;
 use super::permission_checks::{self, Right};
 use crate::guc;
 use crate::pg::parse::{self, bytes, elements, oids, tag};
-use crate::pg::{catalog, session, shmem, sys};
+use crate::pg::{catalog, session, shmem, sqlrun, sys};
 use crate::report;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag};
@@ -108,6 +108,14 @@ unsafe extern "C-unwind" fn relabel(object: *const pg_sys::ObjectAddress, label:
     let known = label.is_null() || unsafe { CStr::from_ptr(label) } == LOCAL;
     if class == catalog::PAGES && known && !label.is_null() {
         // A dump has it. Without it others would have to have the object.
+        if !sqlrun::is_superuser() && !is_object_here(class, relation) {
+            report::error(
+                PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+                "permission denied to make a large object local",
+                "Whoever may write it would do so on one node only.",
+                "Only superusers give a large object this label.",
+            );
+        }
         return;
     }
     if !is_table || !known {

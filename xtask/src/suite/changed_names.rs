@@ -35,6 +35,7 @@ checks!("changed_names":
     parts_of_local_tables_stay_local,
     rights_in_a_race,
     notes_of_nodes_are_no_data,
+    no_owner_makes_a_large_object_local,
     tables_that_are_dropped_on_one_node,
     relations_of_others_are_dropped,
     large_objects_written_by_an_old_expression,
@@ -552,6 +553,17 @@ fn notes_of_nodes_are_no_data(a: &Arena) -> Result<()> {
     let after = a.ask(1, &format!("SET ROLE pg_read_all_data; {counts}"))?;
     ensure!(after == before && !before.starts_with("0,"), "{before}, then {after}");
     a.run(1, "DROP TABLE cn_noted").map(drop)
+}
+
+/// He could then write it on one node.
+fn no_owner_makes_a_large_object_local(a: &Arena) -> Result<()> {
+    let session = owner(a, "cn_label")?;
+    let object = super::arena::flat(&session.run("SELECT lo_from_bytea(0, 'x')")?);
+    let label = format!("SECURITY LABEL FOR multimaster ON LARGE OBJECT {object} IS 'local'");
+    let error = session.refused(&label)?;
+    ensure!(error.state == "42501", "{error}");
+    session.run(&format!("SELECT lo_unlink({object})"))?;
+    Ok(())
 }
 
 /// No rights at all are a list of rights, too; and what DROP OWNED has found local may be common on the peers.

@@ -116,7 +116,14 @@ fn for_everybody(mut line: Line) -> Line {
     if let Some(start) = WITH_REASONS.iter().find(|start| line.problem.starts_with(**start)) {
         line.problem.truncate(start.len());
     }
+    line.problem = without_names(&line.problem).to_owned();
     line
+}
+
+/// The reason of a status, without what clients have called their prepared transactions.
+fn without_names(reason: &str) -> &str {
+    const BEFORE: &str = "a prepared transaction may be in the way";
+    reason.find(BEFORE).map_or(reason, |at| &reason[..at + BEFORE.len()])
 }
 
 fn lock(seen: &Mutex<Seen>) -> std::sync::MutexGuard<'_, Seen> {
@@ -134,7 +141,7 @@ fn look(node: &Node, session: &mut Session, seen: &Mutex<Seen>) -> Result<()> {
     let accepts = field(0) == "t" && !moved;
     let state = match moved {
         true => "the database has moved to another place".to_owned(),
-        false => format!("{} {}", field(1), field(2)).trim().to_owned(),
+        false => format!("{} {}", field(1), without_names(field(2))).trim().to_owned(),
     };
     let metrics = match node.is_old() {
         true => Vec::new(),
@@ -213,6 +220,8 @@ mod tests {
         };
         let said = "it does not say how it is: connection to server at \"10.0.0.3\" failed";
         assert_eq!(problem(said), "it does not say how it is");
+        let hint = "recovery: remove the cause; a prepared transaction may be in the way";
+        assert_eq!(problem(&format!("{hint}: 'order of ann' in database \"shop\"")), hint);
         assert_eq!(problem("it is being drained"), "it is being drained");
     }
 

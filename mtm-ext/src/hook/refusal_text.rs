@@ -13,7 +13,8 @@ use mtm_node::message::MAX_TEXT;
 const READS: &str = "SELECT bool_and(has_table_privilege(l.relation, 'SELECT') IS TRUE AND NOT row_security_active(l.relation)) \
     FROM pg_locks l LEFT JOIN pg_class c ON c.oid = l.relation \
     WHERE l.pid = pg_backend_pid() AND l.mode <> 'AccessShareLock' AND ($1 OR l.mode <> 'RowShareLock') \
-      AND l.relation >= 16384 AND (c.oid IS NULL OR c.relkind IN ('r', 'm') AND NOT (c.relnamespace = 'mtm'::regnamespace \
+      AND l.relation >= 16384 AND (c.oid IS NULL OR c.relkind IN ('r', 'm') AND NOT ( \
+        c.relnamespace IS NOT DISTINCT FROM to_regnamespace('mtm') \
         AND EXISTS (SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid AND deptype = 'e')))";
 
 /// Message and detail of an error, without the values in them if this role may not read them.

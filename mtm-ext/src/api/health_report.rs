@@ -399,7 +399,7 @@ fn own_problems() -> Vec<Problem> {
 
 /// What has stood for too long.
 fn say_ages(say: &mut impl FnMut(Level, String, &str)) {
-    let rows = sqlrun::as_own(|| {
+    let rows = sqlrun::with_own_views(|| {
         Spi::connect(|client| {
             let rows = client.select(AGES, Some(1), &[])?;
             let row = rows.first();

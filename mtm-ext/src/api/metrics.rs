@@ -115,5 +115,5 @@ fn from_views() -> Vec<Metric> {
             Ok::<_, spi::Error>(rows.filter_map(metric).collect())
         })
     };
-    sqlrun::as_own(read).unwrap_or_default()
+    sqlrun::with_own_views(read).unwrap_or_default()
 }

@@ -138,6 +138,28 @@ pub fn with_own_names<R>(body: impl FnOnce() -> R) -> R {
     }
 }
 
+/// Runs `body`, a query of our own that reads the extension's views. The owner of a database can forbid views to all its
+/// sessions, from 15.8 and 16.4 on.
+pub fn with_own_views<R>(body: impl FnOnce() -> R) -> R {
+    // SAFETY: as in `with_own_names`. At this level a name that the server does not know is no ERROR.
+    unsafe {
+        let level = pg_sys::NewGUCNestLevel();
+        pg_sys::set_config_option(
+            c"restrict_nonsystem_relation_kind".as_ptr(),
+            c"".as_ptr(),
+            pg_sys::GucContext::PGC_USERSET,
+            pg_sys::GucSource::PGC_S_SESSION,
+            pg_sys::GucAction::GUC_ACTION_SAVE,
+            true,
+            pg_sys::DEBUG2.cast_signed(),
+            false,
+        );
+        let result = as_own(body);
+        pg_sys::AtEOXact_GUC(false, level);
+        result
+    }
+}
+
 /// Runs `body` with an active snapshot, in the running transaction.
 pub fn with_snapshot(body: impl FnOnce()) {
     // SAFETY: inside a transaction; an ERROR pops snapshots with the transaction.

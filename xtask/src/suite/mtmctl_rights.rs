@@ -160,6 +160,7 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
          CREATE TABLE code.t(id int PRIMARY KEY CONSTRAINT calls CHECK (witness()), given bool DEFAULT witness(),
            made bool GENERATED ALWAYS AS (witness()) STORED,
            CONSTRAINT reads CHECK (query_to_xml('SELECT 1', true, true, '') IS NOT NULL));
+         CREATE TABLE code.u(id int PRIMARY KEY CONSTRAINT draws CHECK (nextval('ctl_plain_id_seq') > 0));
          CREATE FUNCTION code.differ(int, int) RETURNS bool RETURN witness();
          CREATE OPERATOR code.!== (leftarg = int, rightarg = int, function = code.differ);
          CREATE EXTENSION hstore SCHEMA code; CREATE TYPE code.pair AS (x int);
@@ -172,7 +173,7 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
     let mut named = vec!["asks", "calls on", "reads on", "t.given", "t.made", "code.partial"];
     let applies_as_superuser = crate::host::major() < 16;
     named.extend(applies_as_superuser.then_some("always on"));
-    named.extend(["code.!==", "code.hstore(code.pair)", "--trust-owners"]);
+    named.extend(["draws on", "code.!==", "code.hstore(code.pair)", "--trust-owners"]);
     let said = old.moves(&new, &[], false, &named)?;
     ensure!(!said.contains("ctl_plain"), "{said}");
     old.moves(&new, &["--check", "--trust-owners"], true, &[])?;
@@ -182,6 +183,11 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
     old.server.session(1)?.run("CREATE ROLE ctl_namesake")?;
     new.server.session(1)?.run("CREATE ROLE ctl_namesake SUPERUSER")?;
     old.moves(&new, &[], false, &["role ctl_namesake"])?;
+    new.server.session(1)?.run(
+        "ALTER ROLE ctl_namesake NOSUPERUSER; GRANT CREATE ON DATABASE postgres TO ctl_namesake",
+    )?;
+    old.server.session(1)?.run("GRANT ctl_namesake TO ctl_owner")?;
+    old.moves(&new, &[], false, &["role ctl_owner is a member of ctl_namesake"])?;
     old.server.session(1)?.run("DROP ROLE ctl_namesake")?;
 
     old.moves(&new, &[], true, &["follows"])?;

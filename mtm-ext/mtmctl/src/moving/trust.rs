@@ -50,7 +50,8 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
        CROSS JOIN pg_identify_object(code.class, code.object, 0) AS o \
      WHERE p.proowner IN (TABLE ordinary) OR code.owner IN (TABLE ordinary) AND NOT (p.provolatile = 'i' \
        OR p.provolatile = 's' AND p.oid < 16384 AND p.proname !~ '_to_xml|^current_setting$|^pg_' \
-       OR p.proname ~ '^(nextval|random|clock_timestamp|gen_random_uuid|uuid.*)$') ORDER BY 1";
+       OR p.proname = 'nextval' AND code.class IN ('pg_attrdef'::regclass, 'pg_type'::regclass) \
+       OR p.proname ~ '^(random|clock_timestamp|gen_random_uuid|uuid.*)$') ORDER BY 1";
 
 /// What ordinary roles have made that a name in the dump may find in the place of the old side's.
 const PRESENT: &str = "SELECT translate(format('the new side has %s %s of role %s already', o.type, o.identity, \
@@ -83,6 +84,10 @@ const POWERS: &str = "SELECT translate(format('role %I %s', r.rolname, power), E
        UNION ALL SELECT NOT r.rolsuper AND pg_has_role(r.oid, o.oid, 'MEMBER'), format('is a member of %I', o.rolname) \
          FROM pg_roles AS o WHERE o.rolname <> 'pg_database_owner') AS powers(has, power) \
      WHERE has";
+
+/// How [`POWERS`] ends for the members of a role that owns something, or has rights.
+const HOLDERS: &str = "SELECT translate(format(' is a member of %I', rolname), E'\\n\\r', '  ') FROM pg_roles \
+     WHERE oid IN (SELECT refobjid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass)";
 
 /// Takes those schemas of the usual path in which nobody has an object who could not act as the owner of `:view`.
 pub(super) const PATH_OF_VIEW: &str = r#"SELECT set_config('search_path',
@@ -121,8 +126,14 @@ pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
     let is_raised = |row: &Vec<String>| {
         row.last().is_some_and(|role| roles.contains(role)) && !powers.contains(row)
     };
-    let raised = new.ask(POWERS, &[])?.into_iter().filter(is_raised);
+    let (there, holders) = (new.ask(POWERS, &[])?, new.ask(HOLDERS, &[])?.concat());
+    let raised = there.iter().filter(|row| is_raised(row));
     found.extend(raised.map(|row| format!("{} on the new side only", row[0])));
+    let joins = |row: &&Vec<String>| {
+        !there.contains(row) && holders.iter().any(|end| row[0].ends_with(end))
+    };
+    let joined = powers.iter().filter(joins);
+    found.extend(joined.map(|row| format!("{}, which has rights on the new side", row[0])));
     found.extend(new.ask(PRESENT, &[])?.concat());
     Ok(found)
 }

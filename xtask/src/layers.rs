@@ -48,12 +48,13 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 13] = [
+const ON_NEWEST: [&str; 14] = [
     "commit::",
     "schema::",
     "schema_races::pairs_by_lot",
     "roles::defaults_that_end",
     "rights::",
+    "role_settings::",
     "owners::",
     "applied_as::",
     "failover::",

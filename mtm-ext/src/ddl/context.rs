@@ -4,7 +4,7 @@ use super::impersonation::{self, Login};
 use super::settings::{Setting, travels};
 use super::tablespace;
 use crate::pg::parse::{bytes, c_text};
-use crate::pg::{bgworker, compat, placeholders, xact};
+use crate::pg::{bgworker, compat, placeholders, role_settings, xact};
 use mtm_logrep::ddl::{Flags, Rows, Statement};
 use pgrx::pg_sys;
 use std::ffi::{CStr, c_int};
@@ -170,13 +170,25 @@ fn ensure(name: &[u8], value: &[u8]) {
 }
 
 /// As [`set`], if the current user may. What is refused is only noted.
-pub(crate) fn set_if_allowed(name: &[u8], value: &[u8]) {
+fn set_if_allowed(name: &[u8], value: &[u8]) {
     // SAFETY: a catalog look-up inside a transaction.
     let context = match unsafe { pg_sys::superuser() } {
         true => pg_sys::GucContext::PGC_SUSET,
         false => pg_sys::GucContext::PGC_USERSET,
     };
     set_as(context, name, value, pg_sys::DEBUG2 as c_int);
+}
+
+/// As [`set_if_allowed`], for a session of this role. What a superuser has stored for the role it has without asking: that
+/// may be a restriction.
+pub(crate) fn set_for(role: pg_sys::Oid, name: &[u8], value: &[u8]) {
+    if let Some((stored, _)) = role_settings::stored(role, name) {
+        set_as(pg_sys::GucContext::PGC_SUSET, name, &stored, pg_sys::DEBUG2 as c_int);
+        if stored == value {
+            return;
+        }
+    }
+    set_if_allowed(name, value);
 }
 
 /// An error has this level; 0 raises it.
@@ -222,6 +234,7 @@ pub(super) fn with_settings<R>(settings: &[(&[u8], &[u8])], work: impl FnOnce() 
 /// What a user has written cannot get out of this: see [`super::impersonation`]. With `whole` it is something
 /// that every node executes by itself, with all triggers.
 pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) -> R {
+    role_settings::forget_own();
     let (mut user, mut security) = (pg_sys::InvalidOid, 0);
     // SAFETY: both pointers are to our variables.
     unsafe { pg_sys::GetUserIdAndSecContext(&raw mut user, &raw mut security) };
@@ -245,7 +258,7 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
         placeholders::only(custom().map(|(name, _)| &name[..]));
     }
     for (name, value) in custom() {
-        set_if_allowed(name, value);
+        set_for(asks, name, value);
     }
     // SAFETY: as above; this is what the session's authorization has set.
     unsafe { pg_sys::SetUserIdAndSecContext(asks, 0) };
@@ -259,6 +272,7 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
     ensure(b"session_replication_role", if whole { b"origin" } else { b"replica" });
     // RESET ALL asks for no rights, and a worker's own value lets no trigger fire.
     let spared = whole.then(|| bgworker::spare_from_reset(c"session_replication_role"));
+    let limits = bgworker::spare_reserved_from_reset();
     Times { transaction: s.transaction_time, statement: s.statement_time }.set();
     let login = Login::begin(asks);
     let confined = if whole && login.is_some() { 0 } else { impersonation::RESTRICTED };
@@ -268,7 +282,7 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
 
     let result = work();
 
-    drop((login, spared));
+    drop((login, limits, spared));
     // SAFETY: ends our nest level: every setting gets its former value. The session's user had none,
     // so the server leaves it as it was set.
     unsafe {

@@ -290,7 +290,7 @@ unsafe fn set_label(relation: pg_sys::Oid) {
 pub(crate) fn keep_object_here(class: pg_sys::Oid, object: pg_sys::Oid) {
     let object = pg_sys::ObjectAddress { classId: class, objectId: object, objectSubId: 0 };
     // SAFETY: the label is copied.
-    crate::pg::sqlrun::with_any_snapshot(|| unsafe {
+    sqlrun::with_any_snapshot(|| unsafe {
         pg_sys::SetSecurityLabel(&raw const object, PROVIDER.as_ptr(), LOCAL.as_ptr());
     });
 }
@@ -441,7 +441,7 @@ pub(super) unsafe fn settle(mut before: Vec<AtStake>, check_common: fn(pg_sys::O
 /// # Safety
 /// The table exists and is locked against writers.
 unsafe fn refuse_unequal(table: pg_sys::Oid, kind: u8) {
-    let name = crate::pg::sqlrun::relation_name(table);
+    let name = sqlrun::relation_name(table);
     if super::temporary_dependencies::is_temporary(pg_sys::RelationRelationId, table) {
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,

@@ -110,7 +110,7 @@ pub(crate) use apply::{apply, apply_plain, replay};
 pub(crate) use applying::running as applies_statement;
 pub(crate) use applying::{drops_owned, forget_statements, has_session, replays};
 pub(crate) use changed_objects::announce as announce_changes;
-pub(crate) use context::{set_if_allowed, statement as in_context, within};
+pub(crate) use context::{set_for, statement as in_context, within};
 pub(crate) use if_exists::makes_no_table;
 pub(crate) use local_tables::{family, is_local, is_object_here, keep_object_here, make_local};
 pub(crate) use message::{emit, note_unchecked};

@@ -209,6 +209,7 @@ pub fn connect_to_database(database: u32) {
     // RESET takes the value that the process began with, and asks nobody: in a worker that would be the one that
     // the database's owner has chosen. So the server must not take it.
     let fixed = fix_settings(&[c"session_authorization"]);
+    super::role_settings::before_login();
     // SAFETY: once, at the beginning of a worker registered with a database connection.
     unsafe {
         pg_sys::BackgroundWorkerInitializeConnectionByOid(
@@ -230,6 +231,7 @@ pub fn connect_to_database(database: u32) {
         core::ffi::CStr::from_ptr(pg_sys::GetDatabaseEncodingName())
     });
     keep_from_ending();
+    super::sqlrun::in_transaction(super::role_settings::forget_own);
 }
 
 /// Whatever the database's owner has made the default: a worker sees all that others have committed, writes, waits as long
@@ -316,18 +318,39 @@ pub struct Spared(*mut pg_sys::config_generic, c_int);
 
 /// Makes it so in this process, if there is such a setting.
 pub fn spare_from_reset(name: &core::ffi::CStr) -> Option<Spared> {
-    let setting = find_setting(name)?;
-    // SAFETY: this process' own description of a setting.
-    unsafe {
-        let before = (*setting).flags;
-        (*setting).flags |= pg_sys::GUC_NO_RESET_ALL.cast_signed();
-        Some(Spared(setting, before))
+    find_setting(name).map(Spared::new)
+}
+
+/// The same for all that was set for an ordinary role and is reserved to superusers. In the role's own session RESET ALL
+/// leads to what is stored for it, which may be a limit; here it would lift that.
+pub fn spare_reserved_from_reset() -> Vec<Spared> {
+    // SAFETY: this process' own descriptions of settings. Only placeholders are ever freed, and everybody may set those.
+    let is_reserved = |one: &*mut pg_sys::config_generic| unsafe {
+        (**one).context == pg_sys::GucContext::PGC_SUSET
+            && (**one).source == pg_sys::GucSource::PGC_S_SESSION
+            && (**one).flags & pg_sys::GUC_NO_RESET_ALL.cast_signed() == 0
+    };
+    // SAFETY: a catalog look-up inside a transaction.
+    if unsafe { pg_sys::superuser_arg(pg_sys::GetSessionUserId()) } {
+        return Vec::new();
+    }
+    compat::settings().into_iter().filter(is_reserved).map(Spared::new).collect()
+}
+
+impl Spared {
+    fn new(setting: *mut pg_sys::config_generic) -> Self {
+        // SAFETY: this process' own description of a setting.
+        unsafe {
+            let before = (*setting).flags;
+            (*setting).flags |= pg_sys::GUC_NO_RESET_ALL.cast_signed();
+            Self(setting, before)
+        }
     }
 }
 
 impl Drop for Spared {
     fn drop(&mut self) {
-        // SAFETY: as in `spare_from_reset`.
+        // SAFETY: as in `new`.
         unsafe { (*self.0).flags = self.1 };
     }
 }

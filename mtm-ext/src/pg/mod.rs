@@ -26,6 +26,7 @@ pub mod placeholders;
 pub mod proc;
 pub mod reorder_buffer;
 pub mod rights;
+pub mod role_settings;
 pub mod segment;
 pub mod session;
 pub mod shmem;

@@ -167,6 +167,7 @@ pub fn acting_as<R>(user: User, work: impl FnOnce() -> R) -> R {
             ACTING_FOR.set(self.1);
         }
     }
+    super::role_settings::forget_own();
     let _back = Back(User::current(), ACTING_FOR.get());
     if user != User::server()
         && user.security_context() & pg_sys::SECURITY_RESTRICTED_OPERATION != 0

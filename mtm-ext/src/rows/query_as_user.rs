@@ -9,7 +9,7 @@
 //! set, and nothing can be left behind that would run later as somebody else.
 
 use super::query_as_owner;
-use crate::ddl::{set_if_allowed, within};
+use crate::ddl::{set_for, within};
 use crate::pg::parse::{c_text, elements, parse_one};
 use crate::report;
 use mtm_logrep::ddl::Statement;
@@ -212,8 +212,10 @@ fn as_user<R>(query: &Statement, work: impl FnOnce() -> R) -> R {
     let _fixed = crate::pg::bgworker::fix_settings(&[c"transaction_read_only"]);
     within(&identity, true, || {
         for (name, value) in &query.settings {
-            set_if_allowed(name, value);
+            // SAFETY: a variable of this process.
+            set_for(unsafe { pg_sys::GetSessionUserId() }, name, value);
         }
+        let _limits = crate::pg::bgworker::spare_reserved_from_reset();
         // SAFETY: inside a transaction, whose abort disconnects after an error.
         unsafe { pg_sys::SPI_connect() };
         let result = work();

@@ -92,6 +92,7 @@ unsafe extern "C-unwind" fn check_login(port: *mut Port, status: c_int) {
         // is not for them.
         if session::is_of_nodes(&name) && login.superuser {
             QUIET.set(Some(compat::fire_event_triggers(false)));
+            crate::pg::role_settings::before_login();
         }
         if session::is_of_nodes(&name) {
             // A stream, or a comparison of all tables, may be one transaction for very long.

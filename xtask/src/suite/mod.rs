@@ -93,6 +93,7 @@ mod replay;
 mod returning;
 mod rewritten;
 mod rights;
+mod role_settings;
 mod roles;
 mod room;
 mod row_locks;
@@ -237,6 +238,7 @@ const GROUPS: &[&[Check]] = &[
     on_the_side::CHECKS,
     changed_names::CHECKS,
     renames::CHECKS,
+    role_settings::CHECKS,
     callers::CHECKS,
     returning::CHECKS,
     peers::CHECKS,

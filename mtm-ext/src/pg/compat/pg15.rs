@@ -263,6 +263,18 @@ pub fn settings() -> Vec<*mut pg_sys::config_generic> {
     }
 }
 
+/// Lets any source give a setting its value, as the server does with one that has left the configuration file.
+///
+/// # Safety
+/// It is one of this process' settings, and its source is not the default.
+pub const unsafe fn forget_source(setting: *mut pg_sys::config_generic) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        (*setting).source = pg_sys::GucSource::PGC_S_DEFAULT;
+        (*setting).reset_source = pg_sys::GucSource::PGC_S_DEFAULT;
+    }
+}
+
 /// After names of settings were changed in place: the server finds them in a sorted array.
 pub fn settings_renamed() {
     // SAFETY: the server's array has that many elements, whose names are C strings. Nobody is reading it.

@@ -275,6 +275,20 @@ pub fn settings() -> Vec<*mut pg_sys::config_generic> {
     }
 }
 
+/// Lets any source give a setting its value, as the server does with one that has left the configuration file.
+///
+/// # Safety
+/// It is one of this process' settings, and its source is not the default.
+pub unsafe fn forget_source(setting: *mut pg_sys::config_generic) {
+    // SAFETY: the caller's promise. Such settings, and only they, are in a circular list.
+    unsafe {
+        let pg_sys::dlist_node { prev, next } = (*setting).nondef_link;
+        ((*prev).next, (*next).prev) = (next, prev);
+        (*setting).source = pg_sys::GucSource::PGC_S_DEFAULT;
+        (*setting).reset_source = pg_sys::GucSource::PGC_S_DEFAULT;
+    }
+}
+
 /// After names of settings were changed in place. Each stays where the hash of its first name has put it.
 pub const fn settings_renamed() {}
 

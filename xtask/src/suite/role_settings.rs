@@ -1,0 +1,107 @@
+//! What is stored for a role holds for its functions on all nodes, and for nobody else's.
+
+use super::arena::Arena;
+use super::checks;
+use super::failing::all_are_online;
+use super::no_more_rights::session_of;
+use super::on_the_side::owner;
+use crate::cluster::Kind;
+use anyhow::{Result, ensure};
+
+checks!("role_settings":
+    of_a_library_hold_everywhere,
+    limits_outlast_a_reset,
+    of_superusers_are_not_lent,
+    no_owner_hides_the_health,
+);
+
+/// Has a function of this role called in each kind of process. It fails where a condition does not hold.
+fn holds_everywhere(a: &Arena, role: &str, condition: &str, also_for_rows: bool) -> Result<()> {
+    let session = session_of(a, 1, role)?;
+    session.run(&format!(
+        "CREATE FUNCTION holds(id int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+           IF ({condition}) IS NOT TRUE THEN RAISE 'not so at port %', current_setting('port'); END IF;
+           RETURN id; END $$;
+         CREATE TABLE t(id int PRIMARY KEY); INSERT INTO t VALUES (1)"
+    ))?;
+    session.run("CREATE INDEX ON t(holds(id))")?;
+    session.run("CREATE INDEX CONCURRENTLY ON t(holds(id + 1))")?;
+    if also_for_rows {
+        session.run("INSERT INTO t VALUES (2)")?;
+        // Other nodes are asked for their rows, and plan that.
+        session.run(
+            "CREATE UNLOGGED TABLE u(id int PRIMARY KEY); CREATE INDEX ON u((id + holds(0)))",
+        )?;
+        session.run("ALTER TABLE u SET LOGGED")?;
+        session.run("DROP TABLE u")?;
+    }
+    session.run("DROP TABLE t")?;
+    Ok(())
+}
+
+/// Such a setting may be a restriction, which the role can neither set nor take back.
+fn of_a_library_hold_everywhere(a: &Arena) -> Result<()> {
+    owner(a, "rs_bound")?;
+    a.run(1, "ALTER ROLE rs_bound SET plpgsql.variable_conflict = use_column")?;
+    let condition = "current_setting('plpgsql.variable_conflict') = 'use_column'";
+    holds_everywhere(a, "rs_bound", condition, false)
+}
+
+/// RESET ALL asks for no rights.
+fn limits_outlast_a_reset(a: &Arena) -> Result<()> {
+    owner(a, "rs_limited")?.run(
+        "CREATE FUNCTION resets() RETURNS text LANGUAGE plpgsql AS $$ BEGIN
+           RESET ALL; RETURN current_setting('temp_file_limit'); END $$",
+    )?;
+    a.run(1, "ALTER ROLE rs_limited SET temp_file_limit = '8MB'")?;
+    holds_everywhere(a, "rs_limited", "rs_limited.resets() = '8MB'", false)
+}
+
+/// With the first of these, a function could read everybody's large objects on other nodes.
+fn of_superusers_are_not_lent(a: &Arena) -> Result<()> {
+    owner(a, "rs_plain")?;
+    let for_superusers = |what: &str| {
+        let each = format!(
+            "DO $$ DECLARE r name; BEGIN FOR r IN SELECT rolname FROM pg_roles WHERE rolsuper LOOP
+               EXECUTE format('ALTER ROLE %I {what}', r); END LOOP; END $$"
+        );
+        a.run(1, &each).map(drop)
+    };
+    a.run(1, "ALTER DATABASE mtm SET temp_file_limit = '1GB'")?;
+    for setting in ["lo_compat_privileges = on", "temp_file_limit = -1", "rs.key = secret"] {
+        for_superusers(&format!("SET {setting}"))?;
+    }
+    if a.cluster.kind == Kind::Multimaster {
+        let three = a.cluster.node(3)?;
+        three.stop()?;
+        three.start()?;
+        all_are_online(a)?;
+    }
+    let condition = "current_setting('lo_compat_privileges') = 'off' AND current_setting('temp_file_limit') = '1GB'
+        AND current_setting('rs.key', true) IS DISTINCT FROM 'secret'";
+    holds_everywhere(a, "rs_plain", condition, true)?;
+    for setting in ["lo_compat_privileges", "temp_file_limit", "rs.key"] {
+        for_superusers(&format!("RESET {setting}"))?;
+    }
+    a.run(1, "ALTER DATABASE mtm RESET temp_file_limit").map(drop)
+}
+
+/// Everybody may forbid views to himself, and the owner of a database to all. A proxy would take the nodes for lost.
+fn no_owner_hides_the_health(a: &Arena) -> Result<()> {
+    const SETTING: &str = "restrict_nonsystem_relation_kind";
+    let is_known =
+        a.ask(1, &format!("SELECT current_setting('{SETTING}', true) IS NOT NULL"))? == "t";
+    if a.cluster.kind != Kind::Multimaster || !is_known {
+        return Ok(());
+    }
+    a.run(1, &format!("ALTER DATABASE mtm SET {SETTING} = 'view'"))?;
+    let seen = a.ask(
+        2,
+        "SELECT (SELECT count(*) FROM mtm.metrics() WHERE name = 'mtm_undecided_transactions'),
+            (SELECT string_agg(problem, '; ') FROM mtm.health() WHERE problem ~ 'asked|does not say')",
+    );
+    a.run(1, &format!("ALTER DATABASE mtm RESET {SETTING}"))?;
+    let seen = seen?;
+    ensure!(seen.starts_with('1') && !seen.contains("it "), "{seen}");
+    Ok(())
+}

@@ -81,7 +81,7 @@ pub(crate) fn settings() -> Vec<(Vec<u8>, Vec<u8>)> {
         let Ok(text) = name_text.to_str() else { continue };
         let setting = Setting {
             name: text,
-            personal: source >= pg_sys::GucSource::PGC_S_DATABASE,
+            personal: source >= pg_sys::GucSource::PGC_S_GLOBAL,
             settable: context >= pg_sys::GucContext::PGC_SUSET,
         };
         // SAFETY: an element points to a valid setting.
@@ -235,6 +235,7 @@ pub(super) fn with_settings<R>(settings: &[(&[u8], &[u8])], work: impl FnOnce() 
 /// that every node executes by itself, with all triggers.
 pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) -> R {
     role_settings::forget_own();
+    role_settings::follow_database();
     let (mut user, mut security) = (pg_sys::InvalidOid, 0);
     // SAFETY: both pointers are to our variables.
     unsafe { pg_sys::GetUserIdAndSecContext(&raw mut user, &raw mut security) };

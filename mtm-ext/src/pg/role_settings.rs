@@ -4,7 +4,7 @@
 
 use super::parse::{bytes, c_text};
 use super::{catalog, compat};
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int};
 use pgrx::FromDatum;
 use pgrx::pg_sys::{self, GucContext, GucSource, Oid};
@@ -21,9 +21,18 @@ const OF_PROCESSES: [&str; 4] = ["log_", "track_", "session_", "multimaster."];
 /// A setting's value, and where it comes from.
 type Value = (Vec<u8>, GucSource::Type);
 
+/// What is stored for a database and a role.
+type Entries = Vec<Vec<u8>>;
+
 thread_local! {
-    /// What the server's configuration says of reserved settings, from [`before_login`] until [`forget_own`].
-    static OF_SERVER: RefCell<Option<BTreeMap<CString, Value>>> = const { RefCell::new(None) };
+    /// What the server's configuration said of reserved settings, before something stored took its place.
+    static OF_SERVER: RefCell<BTreeMap<CString, Value>> = const { RefCell::new(BTreeMap::new()) };
+    /// From [`before_login`] until [`forget_own`].
+    static HAS_OWN: Cell<bool> = const { Cell::new(false) };
+    /// The transaction in which [`follow_database`] has looked last: once is enough for all its rows.
+    static LOOKED_IN: Cell<pg_sys::TransactionId> = const { Cell::new(pg_sys::InvalidTransactionId) };
+    /// What it has seen.
+    static FOLLOWED: RefCell<Option<[Entries; 2]>> = const { RefCell::new(None) };
 }
 
 /// The value that a new session of this role gets for a setting, and from where. Inside a transaction.
@@ -41,19 +50,24 @@ pub fn stored(role: Oid, name: &[u8]) -> Option<Value> {
 }
 
 fn stored_at(database: Oid, role: Oid, name: &[u8]) -> Option<Vec<u8>> {
-    let mut found = None;
-    let value_of = |entry: &[u8]| {
+    entries(database, role).iter().find_map(|entry| {
         let (its_name, value) = entry.split_at_checked(name.len())?;
         value.strip_prefix(b"=").filter(|_| its_name.eq_ignore_ascii_case(name)).map(<[u8]>::to_vec)
-    };
+    })
+}
+
+/// Each as `name=value`.
+fn entries(database: Oid, role: Oid) -> Entries {
+    let mut found = Vec::new();
     // SAFETY: inside a transaction. A row has two OIDs and then an array of texts, which are laid out as `bytea` is.
     unsafe {
         let (keys, now) = ([(1, database), (2, role)], core::ptr::null_mut());
         catalog::scan(STORED.into(), Some(BY_BOTH.into()), keys, now, |row| {
             let is_null = u32::from((*(*row).t_data).t_infomask) & pg_sys::HEAP_HASNULL != 0;
-            let entries = pg_sys::GETSTRUCT(row).cast::<Oid>().wrapping_add(2);
-            let entries = pgrx::Array::<&[u8]>::from_datum(entries.into(), is_null);
-            found = entries.and_then(|all| all.iter().flatten().find_map(value_of));
+            let array = pg_sys::GETSTRUCT(row).cast::<Oid>().wrapping_add(2);
+            if let Some(array) = pgrx::Array::<&[u8]>::from_datum(array.into(), is_null) {
+                found.extend(array.iter().flatten().map(<[u8]>::to_vec));
+            }
             true
         });
     }
@@ -62,15 +76,27 @@ fn stored_at(database: Oid, role: Oid, name: &[u8]) -> Option<Vec<u8>> {
 
 /// In a process of the nodes, before the server sets what is stored for its role.
 pub fn before_login() {
-    // SAFETY: this process' own descriptions of settings, whose names are C strings; the value is copied at once.
-    let own = |one: *mut pg_sys::config_generic| unsafe {
-        let (name, source) = (CStr::from_ptr((*one).name), (*one).source);
-        (source != GucSource::PGC_S_DEFAULT && is_reserved(one)).then(|| {
+    // SAFETY: this process' own descriptions of settings.
+    compat::settings().into_iter().for_each(|setting| unsafe { note(setting) });
+    HAS_OWN.set(true);
+}
+
+/// Keeps the value of a reserved setting if the server's configuration has given it.
+///
+/// # Safety
+/// It is one of the server's.
+unsafe fn note(setting: *const pg_sys::config_generic) {
+    // SAFETY: the caller's promise; its name is a C string, and the value is copied at once.
+    unsafe {
+        let (name, source) = (CStr::from_ptr((*setting).name), (*setting).source);
+        if source != GucSource::PGC_S_DEFAULT
+            && source < GucSource::PGC_S_GLOBAL
+            && is_reserved(setting)
+        {
             let value = bytes(pg_sys::GetConfigOption(name.as_ptr(), true, false));
-            (name.to_owned(), (value, source))
-        })
-    };
-    OF_SERVER.set(Some(compat::settings().into_iter().filter_map(own).collect()));
+            OF_SERVER.with_borrow_mut(|all| all.insert(name.to_owned(), (value, source)));
+        }
+    }
 }
 
 /// Whether only superusers may have set it, and users' functions may get something by it. Of a library that is not
@@ -89,25 +115,70 @@ unsafe fn is_reserved(setting: *const pg_sys::config_generic) -> bool {
 /// Before a process of the nodes acts for a user: takes back, for good, what is reserved and stored for its own role.
 pub fn forget_own() {
     // SAFETY: reads a variable of this process.
-    if OF_SERVER.with_borrow(Option::is_none) || !unsafe { pg_sys::IsTransactionState() } {
+    if !HAS_OWN.get() || !unsafe { pg_sys::IsTransactionState() } {
         return;
     }
-    let mut of_server = OF_SERVER.take().unwrap_or_default();
+    HAS_OWN.set(false);
+    for setting in compat::settings() {
+        let of_role = [GucSource::PGC_S_USER, GucSource::PGC_S_DATABASE_USER];
+        // SAFETY: this process' own description of a setting.
+        unsafe {
+            if of_role.contains(&(*setting).source) && is_reserved(setting) {
+                renew(setting);
+            }
+        }
+    }
+}
+
+/// Before a worker calls users' functions, in a transaction: takes what is reserved and stored for all sessions of the
+/// database by now. An administrator who withdraws something can end his users' sessions, but not this process.
+pub fn follow_database() {
+    // SAFETY: variables of this process.
+    let (is_worker, here, writer) = unsafe {
+        (pg_sys::IsBackgroundWorker, pg_sys::MyDatabaseId, pg_sys::GetTopTransactionIdIfAny())
+    };
+    if !is_worker || LOOKED_IN.replace(writer) == writer && writer != pg_sys::InvalidTransactionId {
+        return;
+    }
+    let now = [here, pg_sys::InvalidOid].map(|database| entries(database, pg_sys::InvalidOid));
+    if FOLLOWED.with_borrow(|before| before.as_ref() == Some(&now)) {
+        return;
+    }
     for setting in compat::settings() {
         // SAFETY: this process' own description of a setting, whose name is a C string.
-        let name = unsafe {
-            let of_role = [GucSource::PGC_S_USER, GucSource::PGC_S_DATABASE_USER];
-            if !of_role.contains(&(*setting).source) || !is_reserved(setting) {
-                continue;
+        unsafe {
+            let (name, source) = (CStr::from_ptr((*setting).name), (*setting).source);
+            let is_wanted = (*setting).context == GucContext::PGC_SUSET
+                && source <= GucSource::PGC_S_DATABASE
+                && is_reserved(setting);
+            if is_wanted
+                && (source >= GucSource::PGC_S_GLOBAL
+                    || stored(pg_sys::InvalidOid, name.to_bytes()).is_some())
+            {
+                note(setting);
+                renew(setting);
             }
-            compat::forget_source(setting);
-            CStr::from_ptr((*setting).name)
-        };
-        set_default(name, None, GucSource::PGC_S_DEFAULT);
-        let below = stored(pg_sys::InvalidOid, name.to_bytes()).or_else(|| of_server.remove(name));
-        if let Some((value, source)) = below {
-            set_default(name, Some(&c_text(&value)), source);
         }
+    }
+    FOLLOWED.set(Some(now));
+}
+
+/// Gives a setting the value that a new session of a role without settings of its own would have.
+///
+/// # Safety
+/// It is one of the server's. Inside a transaction.
+unsafe fn renew(setting: *mut pg_sys::config_generic) {
+    // SAFETY: the caller's promise; its name is a C string.
+    let name = unsafe {
+        if (*setting).source != GucSource::PGC_S_DEFAULT {
+            compat::forget_source(setting);
+        }
+        CStr::from_ptr((*setting).name)
+    };
+    set_default(name, None, GucSource::PGC_S_DEFAULT);
+    let of_server = || OF_SERVER.with_borrow(|all| all.get(name).cloned());
+    if let Some((value, source)) = stored(pg_sys::InvalidOid, name.to_bytes()).or_else(of_server) {
+        set_default(name, Some(&c_text(&value)), source);
     }
 }
 

@@ -19,7 +19,7 @@ use super::namesakes::{self, Namesake};
 use super::shared_caches::{self, Turn};
 use crate::pg::parse::{bytes, c_text, elements, quoted};
 use crate::pg::rights::{self, User};
-use crate::pg::{catalog, compat, xact};
+use crate::pg::{catalog, compat, role_settings, xact};
 use core::cell::{Cell, OnceCell};
 use core::ffi::CStr;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -241,6 +241,7 @@ pub(crate) unsafe fn caller(table: pg_sys::Relation, until: &Settings) -> User {
     CALLS.set(true);
     // Where functions are left to others, none of this table takes part in a row.
     if !leaves_functions() {
+        role_settings::follow_database();
         function_timeout::begin(Work::Row, table);
         on_peer::set(until.level);
     }
@@ -264,6 +265,7 @@ pub(crate) unsafe fn caller(table: pg_sys::Relation, until: &Settings) -> User {
 
 /// Takes the path that the owner of a table can rely on, until what it returns is restored.
 pub(crate) fn adopt(table: pg_sys::Oid, work: Work) -> Settings {
+    role_settings::follow_database();
     let (before, owner) = (Settings::keep(), User::of_owner(table).role());
     CALLS.set(true);
     TABLE.set(table);

@@ -12,6 +12,7 @@ checks!("role_settings":
     of_a_library_hold_everywhere,
     limits_outlast_a_reset,
     of_superusers_are_not_lent,
+    of_the_database_are_withdrawn,
     no_owner_hides_the_health,
 );
 
@@ -71,12 +72,7 @@ fn of_superusers_are_not_lent(a: &Arena) -> Result<()> {
     for setting in ["lo_compat_privileges = on", "temp_file_limit = -1", "rs.key = secret"] {
         for_superusers(&format!("SET {setting}"))?;
     }
-    if a.cluster.kind == Kind::Multimaster {
-        let three = a.cluster.node(3)?;
-        three.stop()?;
-        three.start()?;
-        all_are_online(a)?;
-    }
+    restart_three(a)?;
     let condition = "current_setting('lo_compat_privileges') = 'off' AND current_setting('temp_file_limit') = '1GB'
         AND current_setting('rs.key', true) IS DISTINCT FROM 'secret'";
     holds_everywhere(a, "rs_plain", condition, true)?;
@@ -84,6 +80,37 @@ fn of_superusers_are_not_lent(a: &Arena) -> Result<()> {
         for_superusers(&format!("RESET {setting}"))?;
     }
     a.run(1, "ALTER DATABASE mtm RESET temp_file_limit").map(drop)
+}
+
+/// Its processes log in anew.
+fn restart_three(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let three = a.cluster.node(3)?;
+    three.stop()?;
+    three.start()?;
+    all_are_online(a)
+}
+
+/// The nodes' processes are older than the change. Rows come first: a statement that calls functions ends its process.
+fn of_the_database_are_withdrawn(a: &Arena) -> Result<()> {
+    owner(a, "rs_later")?.run(
+        "CREATE FUNCTION is_bound(id int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+           IF current_setting('lo_compat_privileges') = 'on' OR current_setting('temp_file_limit') <> '2GB' THEN
+             RAISE 'not bound at port %', current_setting('port'); END IF; RETURN id; END $$;
+         CREATE TABLE t(id int PRIMARY KEY); CREATE INDEX ON t(is_bound(id))",
+    )?;
+    a.run(1, "ALTER DATABASE mtm SET lo_compat_privileges = on")?;
+    restart_three(a)?;
+    a.run(
+        1,
+        "ALTER DATABASE mtm RESET lo_compat_privileges; ALTER ROLE ALL SET temp_file_limit = '2GB'",
+    )?;
+    let session = session_of(a, 1, "rs_later")?;
+    session.run("INSERT INTO t VALUES (1)")?;
+    session.run("CREATE INDEX ON t(is_bound(id + 1))")?;
+    a.run(1, "DROP TABLE rs_later.t; ALTER ROLE ALL RESET temp_file_limit").map(drop)
 }
 
 /// Everybody may forbid views to himself, and the owner of a database to all. A proxy would take the nodes for lost.

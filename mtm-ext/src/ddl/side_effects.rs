@@ -62,14 +62,16 @@ unsafe fn written(desc: *const pg_sys::QueryDesc) -> Option<pg_sys::Oid> {
 }
 
 /// Whether a write to a table would get past triggers, foreign keys or rules, its own or perhaps those of a view. None
-/// fire where a peer's work is done, and on his own node only a superuser can have that.
+/// fire where a peer's work is done, and on his own node only a superuser can have that. Nor can he set off a trigger
+/// that is for replicas.
 fn escapes_triggers(table: pg_sys::Oid, has_view: bool) -> bool {
     let has_some = |table: pg_sys::Oid| {
         // SAFETY: the table is open, and has so many triggers. TRUNCATE asks before it has its lock.
         unsafe {
             let relation = pg_sys::table_open(table, pg_sys::AccessShareLock.cast_signed());
-            let is_usual = |trigger: &pg_sys::Trigger| {
-                trigger.tgenabled as u8 == pg_sys::TRIGGER_FIRES_ON_ORIGIN
+            let heeds_role = |trigger: &pg_sys::Trigger| {
+                [pg_sys::TRIGGER_FIRES_ON_ORIGIN, pg_sys::TRIGGER_FIRES_ON_REPLICA]
+                    .contains(&(trigger.tgenabled as u8))
             };
             let has_some = !(*relation).rd_rules.is_null()
                 || (*relation).trigdesc.as_ref().is_some_and(|all| {
@@ -78,7 +80,7 @@ fn escapes_triggers(table: pg_sys::Oid, has_view: bool) -> bool {
                         all.numtriggers.unsigned_abs() as usize,
                     )
                     .iter()
-                    .any(is_usual)
+                    .any(heeds_role)
                 });
             pg_sys::table_close(relation, pg_sys::AccessShareLock.cast_signed());
             has_some

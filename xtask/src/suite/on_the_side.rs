@@ -94,10 +94,14 @@ fn no_write_gets_past_a_trigger(a: &Arena) -> Result<()> {
          CREATE FUNCTION ots_no() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NULL; END $$;
          CREATE TRIGGER no BEFORE INSERT ON ots_guarded FOR EACH ROW EXECUTE FUNCTION ots_no();
          CREATE VIEW ots_view AS TABLE ots_behind; CREATE RULE no AS ON INSERT TO ots_view DO INSTEAD NOTHING;
-         GRANT INSERT ON ots_guarded, ots_view TO ots_past",
+         CREATE UNLOGGED TABLE ots_replica (v int);
+         CREATE FUNCTION ots_fires() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$ BEGIN RETURN NEW; END $$;
+         CREATE TRIGGER fires BEFORE INSERT ON ots_replica FOR EACH ROW EXECUTE FUNCTION ots_fires();
+         ALTER TABLE ots_replica ENABLE REPLICA TRIGGER fires;
+         GRANT INSERT ON ots_guarded, ots_view, ots_replica TO ots_past",
     )?;
     session.run("CREATE TABLE t (id int PRIMARY KEY)")?;
-    for table in ["ots_guarded", "ots_view"] {
+    for table in ["ots_guarded", "ots_view", "ots_replica"] {
         let what = format!("'INSERT INTO public.{table} VALUES (1)'");
         session.refused(&format!("ALTER TABLE t ADD b text DEFAULT on_three({what})"))?;
         session.run(&format!("INSERT INTO calls VALUES ({what})"))?;

@@ -25,8 +25,11 @@ type Value = (Vec<u8>, GucSource::Type);
 type Entries = Vec<Vec<u8>>;
 
 thread_local! {
-    /// What the server's configuration said of reserved settings, before something stored took its place.
-    static OF_SERVER: RefCell<BTreeMap<CString, Value>> = const { RefCell::new(BTreeMap::new()) };
+    /// What the server's configuration said of reserved settings, before something stored took its place; and when it
+    /// had been read.
+    static OF_SERVER: RefCell<BTreeMap<CString, (Value, pg_sys::TimestampTz)>> = const { RefCell::new(BTreeMap::new()) };
+    /// When it had been read before this process logged in.
+    static LOGIN_READ: Cell<pg_sys::TimestampTz> = const { Cell::new(0) };
     /// From [`before_login`] until [`forget_own`].
     static HAS_OWN: Cell<bool> = const { Cell::new(false) };
     /// The transaction in which [`follow_database`] has looked last: once is enough for all its rows.
@@ -78,6 +81,8 @@ fn entries(database: Oid, role: Oid) -> Entries {
 pub fn before_login() {
     // SAFETY: this process' own descriptions of settings.
     compat::settings().into_iter().for_each(|setting| unsafe { note(setting) });
+    // SAFETY: a variable of this process.
+    LOGIN_READ.set(unsafe { pg_sys::PgReloadTime });
     HAS_OWN.set(true);
 }
 
@@ -94,7 +99,8 @@ unsafe fn note(setting: *const pg_sys::config_generic) {
             && is_reserved(setting)
         {
             let value = bytes(pg_sys::GetConfigOption(name.as_ptr(), true, false));
-            OF_SERVER.with_borrow_mut(|all| all.insert(name.to_owned(), (value, source)));
+            let noted = ((value, source), pg_sys::PgReloadTime);
+            OF_SERVER.with_borrow_mut(|all| all.insert(name.to_owned(), noted));
         }
     }
 }
@@ -176,9 +182,20 @@ unsafe fn renew(setting: *mut pg_sys::config_generic) {
         CStr::from_ptr((*setting).name)
     };
     set_default(name, None, GucSource::PGC_S_DEFAULT);
-    let of_server = || OF_SERVER.with_borrow(|all| all.get(name).cloned());
-    if let Some((value, source)) = stored(pg_sys::InvalidOid, name.to_bytes()).or_else(of_server) {
+    if let Some((value, source)) = stored(pg_sys::InvalidOid, name.to_bytes()) {
+        return set_default(name, Some(&c_text(&value)), source);
+    }
+    // SAFETY: a variable of this process.
+    let read = unsafe { pg_sys::PgReloadTime };
+    let noted = OF_SERVER.with_borrow(|all| all.get(name).cloned());
+    if let Some(((value, source), _)) =
+        noted.filter(|((_, source), at)| *at == read || *source != GucSource::PGC_S_FILE)
+    {
         set_default(name, Some(&c_text(&value)), source);
+    } else if read != LOGIN_READ.get() {
+        // A reload has passed over the setting: what the file says now is not known.
+        // SAFETY: what a process does after a reload.
+        unsafe { pg_sys::ProcessConfigFile(GucContext::PGC_SIGHUP) };
     }
 }
 

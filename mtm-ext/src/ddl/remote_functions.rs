@@ -101,9 +101,14 @@ unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
         refuse_chosen_types(call);
         let arguments = arguments(call, desc);
         // Names of time zones and rounded numbers would be read as something else.
-        let values = context::with_settings(&context::PLAIN, || {
+        let values: Vec<_> = context::with_settings(&context::PLAIN, || {
             arguments.iter().map(|argument| argument.literal()).collect()
         });
+        let has_null =
+            |value: &Vec<u8>| value.windows(5).any(|part| part == b"{NULL" || part == b",NULL");
+        if !pg_sys::Array_nulls && values.iter().any(has_null) {
+            refuse("With array_nulls off, other nodes would read NULL in an array as a text.");
+        }
         (arguments, call_text(call, values))
     };
     let body = [b"BEGIN EXECUTE ", &literal(&text)[..], b"; END"].concat();

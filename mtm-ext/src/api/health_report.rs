@@ -54,7 +54,9 @@ const AGES: &str = "SELECT (SELECT count(*) FROM mtm.undecided WHERE age > '1 mi
          AND last_failed_time > coalesce(last_archived_time, '-infinity')), \
      (SELECT string_agg(indexrelid::regclass::text, ', ' ORDER BY indexrelid) FROM pg_index AS i \
        WHERE NOT indislive AND NOT EXISTS (SELECT FROM pg_locks WHERE relation = i.indrelid \
-         AND mode = 'ShareUpdateExclusiveLock'))";
+         AND mode = 'ShareUpdateExclusiveLock')), \
+     (SELECT nullif(count(DISTINCT grantee), 0)::text FROM pg_proc, aclexplode(proacl) JOIN pg_roles AS r ON r.oid = grantee \
+       WHERE proname = 'pg_logical_emit_message' AND pronamespace = 'pg_catalog'::regnamespace AND NOT rolsuper)";
 
 /// What to do about a node that has no majority.
 const ISOLATED: &str = "Start the other nodes, and see that they reach each other. If most of them are lost \
@@ -406,13 +408,13 @@ fn say_ages(say: &mut impl FnMut(Level, String, &str)) {
             let shown = |text: SqlText| String::from_utf8_lossy(&text.0).into_owned();
             let text = |i| row.get::<SqlText>(i).map(|text| text.map(shown));
             let undecided = row.get::<i64>(1)?.unwrap_or(0);
-            let texts = (2..=10).map(text).collect::<Result<Vec<_>, _>>()?;
+            let texts = (2..=11).map(text).collect::<Result<Vec<_>, _>>()?;
             Ok::<_, spi::Error>((undecided, texts))
         })
     });
     let Ok((undecided, texts)) = rows else { return };
-    let Ok([prepared, lost, kept, old, collation, frozen, strange, unarchived, given_up]) =
-        <[Option<String>; 9]>::try_from(texts)
+    let Ok([prepared, lost, kept, old, collation, frozen, strange, unarchived, given_up, emitters]) =
+        <[Option<String>; 10]>::try_from(texts)
     else {
         return;
     };
@@ -428,6 +430,13 @@ fn say_ages(say: &mut impl FnMut(Level, String, &str)) {
             Level::Warning,
             format!("prepared transactions are older than five minutes: {names}"),
             "They hold locks, and keep VACUUM from its work: commit them or roll them back.",
+        );
+    }
+    if let Some(roles) = emitters {
+        say(
+            Level::Warning,
+            format!("{roles} ordinary roles may call pg_logical_emit_message()"),
+            "They can become superusers on other nodes: revoke it, unless they may.",
         );
     }
     if let Some(nodes) = lost {

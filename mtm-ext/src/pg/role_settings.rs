@@ -141,7 +141,11 @@ pub fn forget_own() {
 pub fn follow_database() {
     // SAFETY: variables of this process.
     let (is_worker, here, writer) = unsafe {
-        (pg_sys::IsBackgroundWorker, pg_sys::MyDatabaseId, pg_sys::GetTopTransactionIdIfAny())
+        (
+            !pg_sys::MyBgworkerEntry.is_null(),
+            pg_sys::MyDatabaseId,
+            pg_sys::GetTopTransactionIdIfAny(),
+        )
     };
     if !is_worker || LOOKED_IN.replace(writer) == writer && writer != pg_sys::InvalidTransactionId {
         return;

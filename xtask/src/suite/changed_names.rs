@@ -557,7 +557,7 @@ fn notes_of_nodes_are_no_data(a: &Arena) -> Result<()> {
 
 /// He could then write it on one node.
 fn no_owner_makes_a_large_object_local(a: &Arena) -> Result<()> {
-    let session = owner(a, "cn_label")?;
+    let session = owner(a, "cn_object")?;
     let object = super::arena::flat(&session.run("SELECT lo_from_bytea(0, 'x')")?);
     let label = format!("SECURITY LABEL FOR multimaster ON LARGE OBJECT {object} IS 'local'");
     let error = session.refused(&label)?;

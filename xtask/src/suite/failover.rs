@@ -144,8 +144,11 @@ fn acknowledged_is_seen_after_all_were_killed(a: &Arena) -> Result<()> {
     let mut acknowledged: Vec<String> = Vec::new();
     for round in 0..6 {
         all_online(a)?;
-        let sessions = a.ids().into_iter().map(|id| Ok((id, a.on(id)?)));
-        let sessions = sessions.collect::<Result<Vec<_>>>()?;
+        // That may be in the old generation. For the next one a node may have to recover.
+        let sessions = until("all nodes take clients", BACK_WITHIN, || {
+            let sessions = a.ids().into_iter().map(|id| Ok((id, a.on(id)?)));
+            sessions.collect::<Result<Vec<_>>>().map(Some)
+        })?;
         acknowledged.extend(std::thread::scope(|scope| {
             let writers: Vec<_> = sessions
                 .iter()

@@ -289,7 +289,8 @@ fn with_a_node_lost(a: &Arena) -> Result<()> {
             .connect_as(DATABASE, "mtm_admin")?
             .run("ALTER EXTENSION multimaster UPDATE")?;
     }
-    own.run(1, "SELECT mtm.drop_node(3)")?;
+    // A moment after a restart the members begin a new generation, and are too few meanwhile.
+    until("node 3 is dropped", GO_ON_WITHIN, || own.run(1, "SELECT mtm.drop_node(3)").map(Some))?;
     until("both nodes write what is new", GO_ON_WITHIN, || {
         Ok(own.on(1)?.run("ALTER EXTENSION multimaster UPDATE").is_ok().then_some(()))
     })?;

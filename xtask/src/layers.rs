@@ -89,7 +89,7 @@ pub struct Options {
     /// So many clusters work through the cluster checks at the same time (default: 2 for all layers, else 1).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8))]
     clusters: Option<u8>,
-    /// cluster: each group of checks goes on with the servers of the one before, and all that is in them.
+    /// cluster: each group of checks goes on with the servers of the one before, and all that is in them (default for all layers).
     #[arg(long)]
     reuse: bool,
     /// A setting for every node.
@@ -181,6 +181,11 @@ fn own_process(options: &Options, arguments: &[&str]) -> Result<Command> {
 
 fn clusters(options: &Options) -> u8 {
     options.clusters.unwrap_or(if options.layer == Layer::All { 2 } else { 1 })
+}
+
+/// New servers for each of a hundred groups would add five minutes to a whole run.
+fn reuses(options: &Options) -> bool {
+    options.reuse || options.layer == Layer::All
 }
 
 /// Makes the package for the newest major version.
@@ -295,7 +300,7 @@ fn run_layer(layer: Layer, options: &Options, logs: &Logs) -> Result<Option<Tall
                 let (version, clusters) = (NEWEST.to_string(), clusters(options).to_string());
                 let arguments = ["--pg", &version, "test", "--dir", &dir, "--clusters", &clusters];
                 let mut checks = own_process(options, &arguments)?;
-                checks.arg("cluster").args(ON_NEWEST);
+                checks.args(reuses(options).then_some("--reuse")).arg("cluster").args(ON_NEWEST);
                 tally.add(observe(checks, logs, "newest")?);
             }
             Ok(Some(tally))
@@ -333,7 +338,7 @@ fn plan(options: &Options, filter: Vec<String>) -> Result<Plan> {
         plain: options.plain,
         port: options.port,
         clusters: clusters(options).into(),
-        reuse: options.reuse,
+        reuse: reuses(options),
     })
 }
 

@@ -1,7 +1,7 @@
 //! Checks of a real cluster: many named checks, in groups. Several clusters work through the groups at
 //! the same time, since most checks wait more than they compute.
 //!
-//! A check acts as clients do and asks every node what it sees. Each group has new servers. After it all tables, all
+//! A check acts as clients do and asks every node what it sees. Each group has new servers, unless they are reused. After it all tables, all
 //! definitions and all prepared transactions are compared. A check that leaves the cluster unable
 //! to write fails, and the cluster is restarted for the next one.
 

@@ -51,13 +51,13 @@ pub enum Layer {
 const ON_NEWEST: [&str; 14] = [
     "commit::",
     "schema::",
-    "schema_races::pairs_by_lot",
     "roles::defaults_that_end",
-    "rights::",
+    "^rights::",
+    "no_more_rights::",
+    "shared_rights::",
     "role_settings::",
     "owners::",
     "applied_as::",
-    "failover::",
     "replay::",
     "newer::",
     "optimistic::",
@@ -74,7 +74,7 @@ pub struct Options {
     /// Which layer.
     #[arg(value_enum, default_value_t = Layer::All)]
     layer: Layer,
-    /// Only checks of the cluster or of containers whose name contains one of these; pgsuite, isolation, applications: only these.
+    /// Only checks of the cluster or of containers whose name contains one of these (cluster: ^ is its beginning); pgsuite, isolation, applications: only these.
     filter: Vec<String>,
     /// Leave the cluster's data behind.
     #[arg(long)]

@@ -372,7 +372,8 @@ pub fn run(plan: &Plan) -> Result<Tally> {
     };
     let wanted = |check: &&Check| {
         let name = check.full_name();
-        plan.filter.is_empty() || plan.filter.iter().any(|part| name.contains(part.as_str()))
+        plan.filter.is_empty()
+            || plan.filter.iter().any(|part| format!("^{name}").contains(part.as_str()))
     };
     let on_demand = if plan.filter.is_empty() { &[][..] } else { ON_DEMAND };
     let groups = GROUPS.iter().chain(on_demand);

@@ -1,6 +1,9 @@
 /* multimaster--1.0--1.1.sql */
 \echo Use "ALTER EXTENSION multimaster UPDATE TO '1.1'" to load this file. \quit
 
+-- Schema mtm may have operators and functions of an ordinary role who has owned it.
+SET LOCAL search_path = pg_catalog, pg_temp;
+
 CREATE TABLE mtm.full_identities (relation oid PRIMARY KEY);
 COMMENT ON TABLE mtm.full_identities IS
     'tables whose replica identity is full until they have a primary key; those for which a user wanted it are not here';

@@ -1,6 +1,9 @@
 /* multimaster--1.1--1.2.sql */
 \echo Use "ALTER EXTENSION multimaster UPDATE TO '1.2'" to load this file. \quit
 
+-- Schema mtm may have operators and functions of an ordinary role who has owned it.
+SET LOCAL search_path = pg_catalog, pg_temp;
+
 CREATE FUNCTION mtm.add_node(connstr text) RETURNS int
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'add_node_wrapper';
 COMMENT ON FUNCTION mtm.add_node(text) IS

@@ -1,6 +1,9 @@
 /* multimaster--1.2--1.3.sql */
 \echo Use "ALTER EXTENSION multimaster UPDATE TO '1.3'" to load this file. \quit
 
+-- Schema mtm may have operators and functions of an ordinary role who has owned it.
+SET LOCAL search_path = pg_catalog, pg_temp;
+
 CREATE FUNCTION mtm.set_conninfo(node_id int, conninfo text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'set_conninfo_wrapper';
 COMMENT ON FUNCTION mtm.set_conninfo(int, text) IS

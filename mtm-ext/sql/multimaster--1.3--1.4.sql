@@ -1,6 +1,9 @@
 /* multimaster--1.3--1.4.sql */
 \echo Use "ALTER EXTENSION multimaster UPDATE TO '1.4'" to load this file. \quit
 
+-- Schema mtm may have operators and functions of an ordinary role who has owned it.
+SET LOCAL search_path = pg_catalog, pg_temp;
+
 -- A hot standby takes its node's place.
 CREATE FUNCTION mtm.promote_standby(node_id int, conninfo text) RETURNS int
     LANGUAGE c VOLATILE STRICT AS 'MODULE_PATHNAME', 'promote_standby_wrapper';

@@ -1,16 +1,17 @@
 /* multimaster--1.5--1.6.sql */
 \echo Use "ALTER EXTENSION multimaster UPDATE TO '1.6'" to load this file. \quit
 
+-- Schema mtm may have operators and functions of an ordinary role who has owned it.
+SET LOCAL search_path = pg_catalog, pg_temp;
+
 -- Who had created the schema before the extension still owned it. Superusers call what is in it.
 DO $$
 DECLARE
-    path text := pg_catalog.current_setting('search_path');
     strangers oid[];
     who text;
     grantee text;
     things text;
 BEGIN
-    PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
     strangers := ARRAY(SELECT oid FROM pg_roles WHERE NOT rolsuper);
     SELECT pg_get_userbyid(nspowner) INTO who FROM pg_namespace
         WHERE nspname = 'mtm' AND nspowner = ANY (strangers);
@@ -45,7 +46,6 @@ BEGIN
             USING DETAIL = format('They are: %s.', things),
                   HINT = 'Drop them, or move them to another schema: the nodes might call them as superusers.';
     END IF;
-    PERFORM pg_catalog.set_config('search_path', path, true);
 END $$;
 
 -- Which build each node runs. What users have made of the function before goes on with that one.
@@ -164,10 +164,8 @@ CREATE POLICY readable ON mtm.full_identities FOR SELECT USING (true);
 -- made could read the nodes' passwords, or write on one node only. After 2^31 transactions a row's age is negative, too.
 DO $$
 DECLARE
-    path text := pg_catalog.current_setting('search_path');
     statement text;
 BEGIN
-    PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
     FOR statement IN
         WITH made(kind, name, owner, is_table) AS (
             SELECT 'f'::"char", 'ROUTINE ' || oid::regprocedure, proowner, false FROM pg_proc
@@ -195,5 +193,4 @@ BEGIN
         RAISE WARNING 'default privileges may have given % rights on functions of an earlier version', statement
             USING HINT = 'Unless that is meant, REVOKE ALL ON ALL ROUTINES IN SCHEMA mtm, and ON ALL TABLES there.';
     END IF;
-    PERFORM pg_catalog.set_config('search_path', path, true);
 END $$;

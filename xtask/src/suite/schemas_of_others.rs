@@ -15,6 +15,7 @@ checks!("schemas_of_others":
     not_taken_over,
     default_privileges_give_nothing,
     taken_back_by_an_update,
+    no_update_calls_his_operators,
     restored_from_a_dump,
     tables_in_the_extensions_schema,
 );
@@ -137,6 +138,33 @@ fn taken_back_by_an_update(a: &Arena) -> Result<()> {
     // What was made with a function that has more columns now works as before.
     boss.run("SELECT receiver_mode FROM others_nodes")?;
     other.run("SELECT receiver_mode, build FROM mtm.nodes()")?;
+    drop((boss, other));
+    place.drop()
+}
+
+/// The server puts that schema on the path of scripts, where an operator with the very types comes before its own.
+fn no_update_calls_his_operators(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let place = Place::new(a, "others_operators")?;
+    let (boss, other) = (place.boss()?, place.other()?);
+    boss.run("CREATE EXTENSION multimaster VERSION '1.0'")?;
+    boss.run("ALTER SCHEMA mtm OWNER TO others_operators")?;
+    other.run(
+        "CREATE TABLE mtm.keyless (); ALTER TABLE mtm.keyless REPLICA IDENTITY FULL;
+         CREATE FUNCTION mtm.his (oid, int) RETURNS bool LANGUAGE plpgsql
+           AS $$ BEGIN RAISE 'called as %', current_user; END $$;
+         CREATE FUNCTION mtm.his (text, int) RETURNS text RETURN '';
+         CREATE OPERATOR mtm.= (leftarg = oid, rightarg = int, function = mtm.his);
+         CREATE OPERATOR mtm.>= (leftarg = oid, rightarg = int, function = mtm.his);
+         CREATE OPERATOR mtm.|| (leftarg = text, rightarg = int, function = mtm.his)",
+    )?;
+    let path = boss.one("SHOW search_path")?;
+    boss.run("BEGIN; ALTER EXTENSION multimaster UPDATE")?;
+    ensure!(boss.one("SHOW search_path")? == path, "the scripts' path has stayed");
+    // No view depends on it.
+    boss.run("DROP OPERATOR mtm.|| (text, int); COMMIT")?;
     drop((boss, other));
     place.drop()
 }

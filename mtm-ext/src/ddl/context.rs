@@ -4,10 +4,12 @@ use super::impersonation::{self, Login};
 use super::settings::{Setting, travels};
 use super::tablespace;
 use crate::pg::parse::{bytes, c_text};
-use crate::pg::{bgworker, compat, placeholders, role_settings, xact};
+use crate::pg::{bgworker, compat, placeholders, rights, role_settings, session, xact};
 use mtm_logrep::ddl::{Flags, Rows, Statement};
-use pgrx::pg_sys;
+use mtm_node::protocol::Protocol;
+use pgrx::{IntoDatum, pg_sys};
 use std::ffi::{CStr, c_int};
+use std::hash::{BuildHasher, RandomState};
 
 /// Roles and their restrictions.
 pub(crate) struct Identity {
@@ -20,7 +22,7 @@ pub(crate) struct Identity {
 fn lock_names() {
     // SAFETY: locks of this transaction, on roles that exist.
     unsafe {
-        for role in [pg_sys::GetSessionUserId(), pg_sys::GetUserId()] {
+        for role in [pg_sys::GetSessionUserId(), pg_sys::GetOuterUserId(), pg_sys::GetUserId()] {
             let mode = pg_sys::AccessShareLock.cast_signed();
             pg_sys::LockSharedObject(pg_sys::AuthIdRelationId, role, 0, mode);
         }
@@ -72,6 +74,38 @@ pub(crate) fn statement(text: Vec<u8>, rows: Rows, flags: Flags) -> Statement {
 
 /// The settings that a statement takes along.
 pub(crate) fn settings() -> Vec<(Vec<u8>, Vec<u8>)> {
+    settings_for(rights::User::current().role())
+}
+
+/// The settings that only the call of a remote function takes along, which is not restricted and may write.
+const ROLE: &[u8] = b"role";
+const READ_ONLY: &[u8] = b"transaction_read_only";
+
+/// Those of such a call.
+pub(super) fn settings_of_call() -> Vec<(Vec<u8>, Vec<u8>)> {
+    if !session::writes(Protocol::THIRD) {
+        return settings();
+    }
+    // SAFETY: variables of the session; the role is 0 unless one was set.
+    let (session, role, only_reads) =
+        unsafe { (pg_sys::GetSessionUserId(), pg_sys::GetCurrentRoleId(), pg_sys::XactReadOnly) };
+    let mut taken = settings_for(lesser(session, rights::User::current().role()));
+    if role != pg_sys::InvalidOid {
+        taken.push((ROLE.to_vec(), role_name(role)));
+    }
+    if only_reads {
+        taken.push((READ_ONLY.to_vec(), b"on".to_vec()));
+    }
+    taken
+}
+
+/// With whose rights other nodes take custom settings: the session's user or the current one may have set them.
+fn lesser(session: pg_sys::Oid, current: pg_sys::Oid) -> pg_sys::Oid {
+    if rights::is_superuser(session) { current } else { session }
+}
+
+/// What other nodes may set with this role's rights.
+fn settings_for(setter: pg_sys::Oid) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut taken = Vec::new();
     for one in compat::settings() {
         // SAFETY: elements point to valid settings.
@@ -85,7 +119,8 @@ pub(crate) fn settings() -> Vec<(Vec<u8>, Vec<u8>)> {
             settable: context >= pg_sys::GucContext::PGC_SUSET,
         };
         // SAFETY: an element points to a valid setting.
-        if travels(&setting) && !names_what_is_gone(text) && !unsafe { is_of_lesser_role(one) } {
+        let gains_rights = || unsafe { is_of_lesser_role(one, setter) };
+        if travels(&setting) && !names_what_is_gone(text) && !gains_rights() {
             // SAFETY: the setting exists; the result is valid until the next call.
             let value = unsafe { bytes(pg_sys::GetConfigOption(name, true, false)) };
             taken.push((name_text.to_bytes().to_vec(), value));
@@ -99,11 +134,11 @@ pub(crate) fn settings() -> Vec<(Vec<u8>, Vec<u8>)> {
 ///
 /// # Safety
 /// The setting is one of the server's.
-unsafe fn is_of_lesser_role(setting: *const pg_sys::config_generic) -> bool {
+unsafe fn is_of_lesser_role(setting: *const pg_sys::config_generic, than: pg_sys::Oid) -> bool {
     // SAFETY: the caller's promise; catalog look-ups inside a transaction.
     unsafe {
         placeholders::is_one(setting)
-            && pg_sys::superuser()
+            && pg_sys::superuser_arg(than)
             && !pg_sys::superuser_arg((*setting).srole)
     }
 }
@@ -247,12 +282,13 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
 
     set(b"session_authorization", &s.session_user);
     let current = role(&s.current_user);
-    // The session's user or the current one may have set them. So they get the rights that both have.
     let asks = role(&s.session_user);
     // SAFETY: catalog look-ups; the role exists. The abort restores it after an error.
     unsafe {
-        let lesser = if pg_sys::superuser_arg(asks) { current } else { asks };
-        pg_sys::SetUserIdAndSecContext(lesser, impersonation::RESTRICTED.cast_signed());
+        pg_sys::SetUserIdAndSecContext(
+            lesser(asks, current),
+            impersonation::RESTRICTED.cast_signed(),
+        );
     }
     let custom = || s.settings.iter().filter(|(name, _)| is_of_library(name));
     if xact::is_applying() {
@@ -265,12 +301,16 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
     unsafe { pg_sys::SetUserIdAndSecContext(asks, 0) };
     // An older release sends these, and the server refuses to change what belongs to a transaction that has begun.
     let ends = |name: &[u8]| name == b"exit_on_error" || name.starts_with(b"transaction_");
-    for (name, value) in s.settings.iter().filter(|(name, _)| !is_of_library(name) && !ends(name)) {
+    let is_plain = |name: &[u8]| !is_of_library(name) && !ends(name) && name != ROLE;
+    for (name, value) in s.settings.iter().filter(|(name, _)| is_plain(name)) {
         let places = name == b"default_tablespace";
         ensure(name, if places { tablespace::default_or_none(value, current) } else { value });
     }
     set(b"check_function_bodies", b"off");
     ensure(b"session_replication_role", if whole { b"origin" } else { b"replica" });
+    if whole {
+        as_in_callers_session(s, asks);
+    }
     // RESET ALL asks for no rights, and a worker's own value lets no trigger fire.
     let spared = whole.then(|| bgworker::spare_from_reset(c"session_replication_role"));
     let limits = bgworker::spare_reserved_from_reset();
@@ -298,6 +338,51 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
     }
     before.set();
     result
+}
+
+/// Gives what every node executes by itself the rest of its session, until the nest level ends.
+fn as_in_callers_session(s: &Statement, session: pg_sys::Oid) {
+    for (name, value) in &s.settings {
+        match (&name[..], &value[..]) {
+            (READ_ONLY, b"on") => set_read_only(),
+            (ROLE, _) => set_role(session, value),
+            _ => {}
+        }
+    }
+    // A function of somebody's index may have called setseed() in this process.
+    let seed = RandomState::new().hash_one(()) as f64 / u64::MAX as f64;
+    // SAFETY: the server's function with its one argument, between -1 and 1.
+    unsafe { pgrx::direct_function_call_as_datum(pg_sys::setseed, &[seed.into_datum()]) };
+}
+
+/// From 16 on the server refuses [`set`] for this one.
+fn set_read_only() {
+    // SAFETY: C strings. The nest level is ended as if it had failed, which takes SET LOCAL back, too.
+    unsafe {
+        pg_sys::set_config_option(
+            c"transaction_read_only".as_ptr(),
+            c"on".as_ptr(),
+            pg_sys::GucContext::PGC_USERSET,
+            pg_sys::GucSource::PGC_S_SESSION,
+            pg_sys::GucAction::GUC_ACTION_LOCAL,
+            true,
+            0,
+            false,
+        )
+    };
+}
+
+/// As SET ROLE, but the origin has asked for the right: a session keeps its role when the membership ends.
+fn set_role(session: pg_sys::Oid, name: &[u8]) {
+    let role = role(name);
+    // SAFETY: roles that exist, outside of any security context. After an error the abort restores both settings.
+    unsafe {
+        pg_sys::SetSessionAuthorization(role, pg_sys::superuser_arg(role));
+        set(ROLE, name);
+        pg_sys::SetSessionAuthorization(session, pg_sys::superuser_arg(session));
+        // Minor releases before 15.9 and 16.5 have just forgotten it.
+        pg_sys::SetCurrentRoleId(role, pg_sys::superuser_arg(role));
+    }
 }
 
 /// What `now()` and `statement_timestamp()` return.

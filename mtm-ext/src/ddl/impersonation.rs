@@ -135,7 +135,7 @@ pub(super) unsafe fn finish(s: &Statement) {
         pg_sys::GetUserIdAndSecContext(&raw mut user, &raw mut context);
         if s.security_context != 0 {
             // It came from a function with the rights of its owner, who has nothing to do with the rest.
-            pg_sys::SetUserIdAndSecContext(session, context);
+            pg_sys::SetUserIdAndSecContext(pg_sys::GetOuterUserId(), context);
         }
         pg_sys::AfterTriggerFireDeferred();
         pg_sys::PortalHashTableDeleteAll();

@@ -125,7 +125,7 @@ unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
         current_user: identity.current_user,
         security_context: identity.security_context,
         text,
-        settings: context::settings(),
+        settings: context::settings_of_call(),
     }));
     deferred_triggers::call_begins();
     let number = statement_stack::begin(Running { everywhere: true, ..Running::default() });

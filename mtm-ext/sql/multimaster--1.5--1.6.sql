@@ -148,6 +148,15 @@ CREATE FUNCTION mtm.try_advisory_lock(bigint, int) RETURNS boolean
 CREATE FUNCTION mtm.try_advisory_lock(int, int, int) RETURNS boolean
     LANGUAGE c STRICT VOLATILE PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'try_advisory_lock_pair_wrapper';
 
+-- And those of pg_logical_emit_message() for these, which keep users from the nodes' prefixes.
+CREATE FUNCTION mtm.emit_message(transactional boolean, prefix text, message text, flush boolean DEFAULT false)
+    RETURNS pg_lsn LANGUAGE c STRICT VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'emit_text_wrapper';
+CREATE FUNCTION mtm.emit_message(transactional boolean, prefix text, message bytea, flush boolean DEFAULT false)
+    RETURNS pg_lsn LANGUAGE c STRICT VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'emit_bytes_wrapper';
+
+-- Plans that sessions keep still call the server's functions. Any change of a schema has them all made anew.
+UPDATE pg_namespace SET nspname = nspname WHERE nspname = 'mtm';
+
 CREATE TABLE mtm.recovered_progress (origin pg_catalog.text NOT NULL, remote_lsn bigint NOT NULL);
 -- No key: nothing may keep a node from recovering. No policy: pg_write_all_data may advance no origin.
 ALTER TABLE mtm.recovered_progress REPLICA IDENTITY FULL, ENABLE ROW LEVEL SECURITY;

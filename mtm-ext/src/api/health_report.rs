@@ -56,7 +56,8 @@ const AGES: &str = "SELECT (SELECT count(*) FROM mtm.undecided WHERE age > '1 mi
        WHERE NOT indislive AND NOT EXISTS (SELECT FROM pg_locks WHERE relation = i.indrelid \
          AND mode = 'ShareUpdateExclusiveLock')), \
      (SELECT nullif(count(DISTINCT grantee), 0)::text FROM pg_proc, aclexplode(proacl) JOIN pg_roles AS r ON r.oid = grantee \
-       WHERE proname = 'pg_logical_emit_message' AND pronamespace = 'pg_catalog'::regnamespace AND NOT rolsuper)";
+       WHERE proname = 'pg_logical_emit_message' AND pronamespace = 'pg_catalog'::regnamespace AND NOT rolsuper \
+         AND NOT EXISTS (SELECT FROM pg_proc WHERE proname = 'emit_message' AND pronamespace = 'mtm'::regnamespace))";
 
 /// What to do about a node that has no majority.
 const ISOLATED: &str = "Start the other nodes, and see that they reach each other. If most of them are lost \
@@ -436,7 +437,16 @@ fn say_ages(say: &mut impl FnMut(Level, String, &str)) {
         say(
             Level::Warning,
             format!("{roles} ordinary roles may call pg_logical_emit_message()"),
-            "They can become superusers on other nodes: revoke it, unless they may.",
+            "They can become superusers on other nodes until ALTER EXTENSION multimaster UPDATE has run.",
+        );
+    }
+    for pid in crate::transaction::log_messages::writers() {
+        say(
+            Level::Warning,
+            format!(
+                "process {pid} has used pg_logical_emit_message() without a check of its prefix"
+            ),
+            "It can go on with that, and other nodes would obey: end it once the extension is updated.",
         );
     }
     if let Some(nodes) = lost {

@@ -1,5 +1,5 @@
 //! Redirected calls: `setval()`, `pg_notify()` and advisory locks act on every node: calls are directed to our own
-//! functions when they are planned.
+//! functions when they are planned. So are those of `pg_logical_emit_message()`, which other nodes would obey.
 //!
 //! The planner puts the bodies of simple SQL functions into the query after that, so functions with such
 //! calls are kept whole: then their bodies are planned by themselves. Where an expression
@@ -9,7 +9,7 @@ use super::session;
 use crate::locks::advisory;
 use crate::pg::compat::{expression_tree_walker, query_tree_walker};
 use crate::pg::next_hook;
-use crate::transaction::{notify, writes_past_cluster};
+use crate::transaction::{log_messages, notify, writes_past_cluster};
 use pgrx::pg_sys::{self, NodeTag};
 use std::ffi::{c_char, c_int, c_void};
 
@@ -49,7 +49,7 @@ unsafe extern "C-unwind" fn keep_whole(function: pg_sys::Oid) -> bool {
             return true;
         }
     }
-    if !redirects() {
+    if !redirects() && !notify::concerns() {
         return false;
     }
     if session::replicates() && super::remote_functions::is_listed(function) {
@@ -72,7 +72,7 @@ unsafe extern "C-unwind" fn keep_whole(function: pg_sys::Oid) -> bool {
 }
 
 fn has_call(source: &str) -> bool {
-    ["setval", "advisory", "pg_notify"].iter().any(|name| source.contains(name))
+    ["setval", "advisory", "pg_notify", "emit_message"].iter().any(|name| source.contains(name))
 }
 
 /// The same of a body that was parsed when the function was made.
@@ -82,6 +82,7 @@ fn has_parsed_call(body: &str) -> bool {
         [pg_sys::F_SETVAL_REGCLASS_INT8, pg_sys::F_SETVAL_REGCLASS_INT8_BOOL, pg_sys::F_PG_NOTIFY]
             .contains(&function)
             || advisory::takes(function)
+            || log_messages::is_writer(function.into())
     })
 }
 
@@ -133,7 +134,7 @@ extern "C-unwind" fn redirects() -> bool {
     session::replicates() || writes_past_cluster::is_past()
 }
 
-/// Puts our function in the place of the server's: of all, or of `pg_notify()` only, as the bool in `context` says. A
+/// Puts our function in the place of the server's: of all, or of those for notifications and messages only, as the bool in `context` says. A
 /// plain frame within the server's walker.
 unsafe extern "C-unwind" fn redirect(node: *mut pg_sys::Node, context: *mut c_void) -> bool {
     if node.is_null() {
@@ -154,6 +155,9 @@ unsafe extern "C-unwind" fn redirect(node: *mut pg_sys::Node, context: *mut c_vo
                     pg_sys::F_PG_NOTIFY => notify::ours(),
                     pg_sys::F_SETVAL_REGCLASS_INT8 if all => our_setval(2),
                     pg_sys::F_SETVAL_REGCLASS_INT8_BOOL if all => our_setval(3),
+                    _ if log_messages::is_writer((*call).funcid) => {
+                        log_messages::ours((*call).funcid)
+                    }
                     _ => pg_sys::InvalidOid,
                 };
                 if ours != pg_sys::InvalidOid {

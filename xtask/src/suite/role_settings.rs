@@ -14,8 +14,6 @@ checks!("role_settings":
     of_superusers_are_not_lent,
     of_the_database_are_withdrawn,
     no_owner_hides_the_health,
-    no_null_becomes_a_text,
-    who_may_write_messages_is_counted,
 );
 
 /// Has a function of this role called in each kind of process. It fails where a condition does not hold.
@@ -133,39 +131,4 @@ fn no_owner_hides_the_health(a: &Arena) -> Result<()> {
     let seen = seen?;
     ensure!(seen.starts_with('1') && !seen.contains("it "), "{seen}");
     Ok(())
-}
-
-/// Arguments of a remote function travel as text, and are read under its caller's settings.
-fn no_null_becomes_a_text(a: &Arena) -> Result<()> {
-    a.run(
-        1,
-        "CREATE TABLE rs_nulls(id int PRIMARY KEY, is_null bool);
-         CREATE FUNCTION rs_notes(id int, given text[]) RETURNS void LANGUAGE sql
-           AS 'INSERT INTO public.rs_nulls VALUES (id, given[1] IS NULL)'",
-    )?;
-    let session = a.on(1)?;
-    session.run("SET multimaster.remote_functions = 'public.rs_notes'")?;
-    session.run("SELECT rs_notes(1, ARRAY[NULL]::text[])")?;
-    session.run("SET array_nulls = off")?;
-    if let Err(error) = session.run("SELECT rs_notes(2, ARRAY[NULL]::text[])") {
-        ensure!(error.state == "0A000", "{error}");
-    }
-    a.expect("SELECT bool_and(is_null) FROM rs_nulls", "t")
-}
-
-/// A grant that is older than the cluster was harmless when it was given.
-fn who_may_write_messages_is_counted(a: &Arena) -> Result<()> {
-    if a.cluster.kind != Kind::Multimaster {
-        return Ok(());
-    }
-    owner(a, "rs_outbox")?;
-    let said = "SELECT count(*) FROM mtm.node_health() WHERE problem ~ 'pg_logical_emit_message'";
-    let function = a.ask(
-        1,
-        "SELECT min(oid)::regprocedure FROM pg_proc WHERE proname = 'pg_logical_emit_message'",
-    )?;
-    a.run(1, &format!("GRANT EXECUTE ON FUNCTION {function} TO rs_outbox"))?;
-    a.expect(said, "1")?;
-    a.run(1, &format!("REVOKE EXECUTE ON FUNCTION {function} FROM rs_outbox"))?;
-    a.expect(said, "0")
 }

@@ -314,10 +314,18 @@ fn while_held(
     })
 }
 
+/// Statements that write a message with a prefix of the nodes: a superuser can, where no query is planned.
+fn as_a_node(transactional: bool, prefix: &str, content: &str) -> String {
+    format!(
+        "PREPARE emit(pg_lsn) AS SELECT;
+         EXECUTE emit(pg_logical_emit_message({transactional}, '{prefix}', {content}))"
+    )
+}
+
 /// Writes a message that belongs to no transaction, and makes it durable.
 fn log(a: &Arena, prefix: &str, content: &[u8]) -> Result<()> {
     let content = hex(content);
-    a.run(1, &format!("SELECT pg_logical_emit_message(false, '{prefix}', {content})"))?;
+    a.run(1, &as_a_node(false, prefix, &content))?;
     a.run(1, "SELECT pg_logical_emit_message(true, 'suite', 'flushes')")?;
     Ok(())
 }
@@ -465,11 +473,8 @@ fn rows_that_cannot_be_replayed(a: &Arena) -> Result<()> {
     admin.run("UPDATE st_nothing SET v = 'y'")?;
     let all = events(&slot, "mode recovery", Said::Replay, 1)?;
     ensure!(all.len() == 1, "{all:?}");
-    let marker = hex(&gid_bytes(&gid));
-    admin.run(&format!(
-        "BEGIN; UPDATE st_nothing SET v = 'x';
-         SELECT pg_logical_emit_message(true, 'mtm-marker', {marker}); COMMIT"
-    ))?;
+    let marks = as_a_node(true, "mtm-marker", &hex(&gid_bytes(&gid)));
+    admin.run(&format!("BEGIN; UPDATE st_nothing SET v = 'x'; {marks}; COMMIT"))?;
     let error = a.on(1)?.refused(&slot.query("peek", "mode recovery"))?;
     ensure!(error.state == "55000" && error.message.contains(&gid.to_string()), "{error}");
     ensure!(error.message.contains("replica identity"), "{error}");

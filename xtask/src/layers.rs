@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 14] = [
+const ON_NEWEST: [&str; 16] = [
     "commit::",
     "schema::",
     "roles::defaults_that_end",
@@ -56,6 +56,8 @@ const ON_NEWEST: [&str; 14] = [
     "no_more_rights::",
     "shared_rights::",
     "role_settings::",
+    "remote_calls::",
+    "log_messages::",
     "owners::",
     "applied_as::",
     "replay::",

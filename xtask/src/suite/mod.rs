@@ -55,6 +55,7 @@ mod like_plain;
 pub(crate) mod load;
 mod local;
 mod lock_table;
+mod log_messages;
 mod maintenance;
 mod monitoring;
 mod move_faults;
@@ -86,6 +87,7 @@ mod peers;
 mod promises;
 mod recipes;
 mod referee;
+mod remote_calls;
 mod renames;
 mod renewal;
 mod repairs;
@@ -239,6 +241,8 @@ const GROUPS: &[&[Check]] = &[
     changed_names::CHECKS,
     renames::CHECKS,
     role_settings::CHECKS,
+    remote_calls::CHECKS,
+    log_messages::CHECKS,
     callers::CHECKS,
     returning::CHECKS,
     peers::CHECKS,

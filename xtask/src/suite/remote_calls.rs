@@ -1,0 +1,108 @@
+//! A remote function finds its caller's session on every node, and nothing of anybody else's.
+
+use super::arena::Arena;
+use super::checks;
+use super::no_more_rights::{role, session_of};
+use super::on_the_side::owner;
+use crate::session::Session;
+use anyhow::{Result, ensure};
+
+checks!("remote_calls":
+    the_role_that_was_set_stays,
+    read_only_everywhere,
+    custom_settings_pass_a_definer,
+    no_index_seeds_their_numbers,
+    no_null_becomes_a_text,
+);
+
+/// A session of a new role, in whose schema `f()` is a remote function with this body, and `notes` a table for all.
+fn caller(a: &Arena, name: &str, body: &str) -> Result<Session> {
+    role(a, name)?;
+    a.run(
+        1,
+        &format!(
+            "ALTER ROLE {name} SET multimaster.remote_functions = '{name}.f';
+             ALTER ROLE {name} SET search_path = {name};
+             CREATE UNLOGGED TABLE {name}.notes(note text);
+             GRANT USAGE ON SCHEMA {name} TO PUBLIC; GRANT ALL ON {name}.notes TO PUBLIC;
+             CREATE FUNCTION {name}.f() RETURNS void LANGUAGE plpgsql AS $$ BEGIN {body}; END $$"
+        ),
+    )?;
+    session_of(a, 1, name)
+}
+
+/// As behind a pool that logs in as one role and sets another one for each request.
+fn the_role_that_was_set_stays(a: &Arena) -> Result<()> {
+    let body = "PERFORM audits(); INSERT INTO notes VALUES (current_user || ' ' || current_setting('role'))";
+    let pool = caller(a, "rc_pool", body)?;
+    a.run(
+        1,
+        "CREATE ROLE rc_web; CREATE ROLE rc_auditor; GRANT rc_web, rc_auditor TO rc_pool;
+         CREATE FUNCTION rc_pool.audits() RETURNS int LANGUAGE sql SET role = rc_auditor AS 'SELECT 1'",
+    )?;
+    for statement in ["BEGIN", "SET ROLE rc_web", "SELECT f()", "RESET ROLE", "SELECT f()"] {
+        pool.run(statement)?;
+    }
+    pool.run("CREATE TABLE own AS SELECT 1; COMMIT")?;
+    a.expect("SELECT note FROM rc_pool.notes ORDER BY 1", "rc_pool none;rc_web rc_web")?;
+    a.expect(
+        "SELECT relowner::regrole FROM pg_class WHERE oid = 'rc_pool.own'::regclass",
+        "rc_pool",
+    )
+}
+
+fn read_only_everywhere(a: &Arena) -> Result<()> {
+    let body = "INSERT INTO notes VALUES ('') ; EXCEPTION WHEN read_only_sql_transaction THEN NULL";
+    let reader = caller(a, "rc_reader", body)?;
+    reader.run("BEGIN READ ONLY; SELECT f(); COMMIT")?;
+    a.expect("SELECT count(*) FROM rc_reader.notes", "0")?;
+    reader.run("SELECT f()")?;
+    a.expect("SELECT count(*) FROM rc_reader.notes", "1")
+}
+
+fn custom_settings_pass_a_definer(a: &Arena) -> Result<()> {
+    let body = "INSERT INTO notes VALUES (current_setting('rc.tenant', true));
+        LOAD 'auto_explain'; INSERT INTO notes VALUES (current_setting('auto_explain.log_analyze'))";
+    let tenant = caller(a, "rc_tenant", body)?;
+    a.run(
+        1,
+        "CREATE FUNCTION rc_tenant.wrapper() RETURNS void SECURITY DEFINER LANGUAGE plpgsql
+           AS 'BEGIN PERFORM rc_tenant.f(); END'",
+    )?;
+    // The second one is for superusers, which nobody knows before its library is loaded.
+    tenant.run("SET rc.tenant = '7'; SET auto_explain.log_analyze = on; SELECT wrapper()")?;
+    a.expect("SELECT note FROM rc_tenant.notes ORDER BY 1", "7;off")
+}
+
+fn no_index_seeds_their_numbers(a: &Arena) -> Result<()> {
+    let drawer = caller(a, "rc_drawer", "INSERT INTO notes VALUES (random())")?;
+    let seeder = owner(a, "rc_seeder")?;
+    seeder.run(
+        "CREATE FUNCTION seeds(int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+           AS 'BEGIN PERFORM setseed(0.5); RETURN $1; END';
+         CREATE TABLE t(id int); CREATE INDEX ON t (seeds(id))",
+    )?;
+    for _ in 0..5 {
+        seeder.run("INSERT INTO t VALUES (1)")?;
+        drawer.run("SELECT f()")?;
+    }
+    a.expect("SELECT count(DISTINCT note) FROM rc_drawer.notes", "5")
+}
+
+/// Arguments of a remote function travel as text, and are read under its caller's settings.
+fn no_null_becomes_a_text(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE rs_nulls(id int PRIMARY KEY, is_null bool);
+         CREATE FUNCTION rs_notes(id int, given text[]) RETURNS void LANGUAGE sql
+           AS 'INSERT INTO public.rs_nulls VALUES (id, given[1] IS NULL)'",
+    )?;
+    let session = a.on(1)?;
+    session.run("SET multimaster.remote_functions = 'public.rs_notes'")?;
+    session.run("SELECT rs_notes(1, ARRAY[NULL]::text[])")?;
+    session.run("SET array_nulls = off")?;
+    if let Err(error) = session.run("SELECT rs_notes(2, ARRAY[NULL]::text[])") {
+        ensure!(error.state == "0A000", "{error}");
+    }
+    a.expect("SELECT bool_and(is_null) FROM rs_nulls", "t")
+}

@@ -217,3 +217,9 @@ pub unsafe fn is_written_now(row: pg_sys::HeapTuple) -> bool {
     // SAFETY: the caller's promise.
     unsafe { pg_sys::TransactionIdIsCurrentTransactionId(writer(row)) }
 }
+
+/// Has all sessions of this database make their plans anew, once the transaction commits.
+pub fn invalidate_plans() {
+    // SAFETY: inside a transaction. The server keeps no plan when it hears of any change of a schema.
+    unsafe { pg_sys::CacheInvalidateCatalog(pg_sys::NamespaceRelationId) };
+}

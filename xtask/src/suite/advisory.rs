@@ -4,12 +4,14 @@ use super::arena::{Arena, flat};
 use super::checks;
 use super::failover::{GO_ON_WITHIN, all_online};
 use super::row_waits::while_waits;
+use crate::cluster::Kind;
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
 checks!("advisory":
+    prepared_before_the_cluster,
     all_functions_exclude_other_nodes,
     counted_and_released,
     a_transactions_lock_ends_when_all_see_its_commit,
@@ -309,4 +311,21 @@ fn old_way(a: &Arena) -> Result<()> {
     ensure!(got == "t", "with the setting off they are each node's own");
     ensure!(!is_free(a, 1, "7313")?, "and exclude sessions of the same node");
     Ok(())
+}
+
+/// Drivers keep their plans while `init_cluster` makes a node of the server.
+fn prepared_before_the_cluster(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let cluster = a.cluster.beside("planned", Kind::Multimaster, 1, &[])?;
+    let admin = cluster.node(1)?.connect_as(crate::server::DATABASE, "mtm_admin")?;
+    admin.run("SELECT mtm.unconfigure_node()")?;
+    let driver = cluster.session(1)?;
+    driver.run("PREPARE locks AS SELECT pg_advisory_xact_lock(1); EXECUTE locks")?;
+    cluster.unite()?;
+    let plan = driver.one("EXPLAIN (VERBOSE, FORMAT JSON) EXECUTE locks")?;
+    ensure!(plan.contains("mtm.advisory_lock"), "the lock stays on its node: {plan}");
+    drop((admin, driver));
+    cluster.destroy()
 }

@@ -22,6 +22,7 @@ checks!("schema_races":
     what_no_schema_has,
     extensions,
     attributes_of_written_rows,
+    attributes_that_follow_others,
     schemas_exchanged_beside_a_drop,
     another_one_is_moved,
     another_overload_is_dropped,
@@ -570,6 +571,30 @@ fn attributes_of_written_rows(a: &Arena) -> Result<()> {
                 "INSERT INTO t VALUES (ARRAY['(1,2)'::c])",
                 "ALTER TABLE c DROP a, ADD n int",
             ),
+        ],
+    )
+}
+
+/// A statement changes row types that it does not name.
+fn attributes_that_follow_others(a: &Arena) -> Result<()> {
+    let (writes, of_parent) = ("INSERT INTO t VALUES ('(1,2)')", "ALTER TABLE p DROP a, ADD n int");
+    let of_type = "ALTER TYPE y DROP ATTRIBUTE a CASCADE, ADD ATTRIBUTE n int CASCADE";
+    let child =
+        "CREATE TABLE p (a int, b int); CREATE TABLE c () INHERITS (p); CREATE TABLE t (v c)";
+    let partition = "CREATE TABLE p (a int, b int) PARTITION BY LIST (b);
+        CREATE TABLE c PARTITION OF p DEFAULT; CREATE TABLE t (v c)";
+    let typed = "CREATE TYPE y AS (a int, b int); CREATE TABLE c OF y; CREATE TABLE t (v c)";
+    let below_typed = "CREATE TYPE y AS (a int, b int); CREATE TABLE p OF y;
+        CREATE TABLE c () INHERITS (p); CREATE TABLE t (v c)";
+    let view = "CREATE VIEW c AS SELECT 1 a, 2 b; CREATE TABLE t (v c)";
+    all(
+        a,
+        &[
+            race(child, writes, of_parent),
+            race(partition, writes, of_parent),
+            race(typed, writes, of_type),
+            race(below_typed, writes, of_type),
+            race(view, writes, "CREATE OR REPLACE VIEW c AS SELECT 1 a, 2 b, 3 n"),
         ],
     )
 }

@@ -1,6 +1,7 @@
 //! Tables that change with other objects: what is dropped with a type, a function or a schema.
 
 use crate::ddl::temporary_dependencies;
+use crate::pg::catalog;
 use crate::pg::parse::{bytes, tag};
 use pgrx::pg_sys::{self, DropBehavior, NodeTag, ObjectType, Oid};
 use std::ffi::CString;
@@ -64,6 +65,39 @@ pub(super) fn with_columns_of(of: Oid) -> Vec<Oid> {
         }
     }
     tables
+}
+
+/// A relation, the tables that were made OF it, and what inherits from any of them: as they are now.
+pub(super) fn with_same_columns(relation: Oid) -> Vec<Oid> {
+    /// `pg_inherits`, and its index by parent.
+    const INHERITS: u32 = 2611;
+    const BY_PARENT: u32 = 2187;
+    // SAFETY: cache look-ups, which give 0 for what is gone. A row of that catalog has the child, and then the parent.
+    unsafe {
+        let mut all = vec![relation];
+        if pg_sys::get_rel_relkind(relation) as u8 == pg_sys::RELKIND_COMPOSITE_TYPE {
+            let of = (pg_sys::TypeRelationId, pg_sys::get_rel_type_id(relation));
+            for ((class, object), by_column) in temporary_dependencies::needing(of) {
+                if class == pg_sys::RelationRelationId && !by_column && object != relation {
+                    all.push(object);
+                }
+            }
+        }
+        // The server's own search fails at a child that is dropped meanwhile.
+        let mut next = 0;
+        while let Some(&parent) = all.get(next) {
+            next += 1;
+            let (by_parent, now) = (Some(BY_PARENT.into()), core::ptr::null_mut());
+            catalog::scan(INHERITS.into(), by_parent, [(2, parent)], now, |row| {
+                let child = *pg_sys::GETSTRUCT(row).cast::<Oid>();
+                if !all.contains(&child) {
+                    all.push(child);
+                }
+                false
+            });
+        }
+        all
+    }
 }
 
 /// The word that tells [`DROPPED_WITH`] how far to go.

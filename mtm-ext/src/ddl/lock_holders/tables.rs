@@ -146,8 +146,15 @@ impl Tables {
                     let moves = [AlterTableType::AT_AddColumn, AlterTableType::AT_DropColumn];
                     let mut commands = elements::<pg_sys::AlterTableCmd>(alter.cmds).into_iter();
                     if commands.any(|command| moves.contains(&(*command).subtype)) {
-                        let of = pg_sys::get_rel_type_id(look_up(alter.relation));
-                        self.with_columns_of(of, NAMES);
+                        self.with_rows_of(look_up(alter.relation));
+                    }
+                }
+                NodeTag::T_ViewStmt if (*stmt.cast::<pg_sys::ViewStmt>()).replace => {
+                    // Not the first of that name on the path, but the one where it would be made.
+                    let view = (*stmt.cast::<pg_sys::ViewStmt>()).view;
+                    if (*view).relpersistence as u8 != pg_sys::RELPERSISTENCE_TEMP {
+                        let schema = pg_sys::RangeVarGetCreationNamespace(view);
+                        self.with_rows_of(pg_sys::get_relname_relid((*view).relname, schema));
                     }
                 }
                 _ => {}
@@ -409,6 +416,14 @@ impl Tables {
     fn with_columns_of(&mut self, of: Oid, mode: i32) {
         if owns_type(of) {
             self.of_any_owner(dependents::with_columns_of(of), mode);
+        }
+    }
+
+    /// Tables with values of a relation's row type, or of one whose columns follow its own.
+    fn with_rows_of(&mut self, relation: Oid) {
+        for one in dependents::with_same_columns(relation) {
+            // SAFETY: a cache look-up, which gives 0 for what is gone.
+            self.with_columns_of(unsafe { pg_sys::get_rel_type_id(one) }, NAMES);
         }
     }
 

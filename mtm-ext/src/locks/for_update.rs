@@ -109,9 +109,10 @@ unsafe fn checks_foreign_key(desc: *const pg_sys::QueryDesc) -> bool {
     // SAFETY: a C string or null. Only such queries run in this context, and what triggers do in it.
     unsafe {
         let text = (*desc).sourceText;
-        pg_sys::InNoForceRLSOperation()
-            && !text.is_null()
-            && CStr::from_ptr(text).to_bytes().starts_with(b"SELECT 1 FROM ")
+        pg_sys::InNoForceRLSOperation() && !text.is_null() && {
+            let (text, lock) = (CStr::from_ptr(text).to_bytes(), b" FOR KEY SHARE OF x");
+            text.starts_with(b"SELECT 1 FROM ") && text.windows(lock.len()).any(|part| part == lock)
+        }
     }
 }
 

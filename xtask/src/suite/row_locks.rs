@@ -11,6 +11,7 @@ checks!("row_locks":
     write_skew_through_shared_locks,
     a_lock_of_a_rolled_back_savepoint,
     locks_in_functions_views_and_partitions,
+    locks_in_triggers_of_a_cascade,
     locked_and_then_changed,
     who_only_reads_is_not_asked,
     many_locks,
@@ -194,4 +195,23 @@ fn many_locks(a: &Arena) -> Result<()> {
     ensure!(winners(&outcomes) < 2, "both were committed");
     a.run(3, &format!("BEGIN; {all}; UPDATE l_many SET n = 2 WHERE id = 1; COMMIT"))?;
     a.expect("SELECT n FROM l_many WHERE id = 1", "2")
+}
+
+/// Such a trigger runs within a foreign key's query, and PERFORM begins as those do.
+fn locks_in_triggers_of_a_cascade(a: &Arena) -> Result<()> {
+    tables(a)?;
+    a.run(
+        1,
+        "CREATE TABLE k_above(id int PRIMARY KEY); INSERT INTO k_above VALUES (1);
+         CREATE TABLE k_below(id int PRIMARY KEY REFERENCES k_above ON DELETE CASCADE);
+         INSERT INTO k_below VALUES (1);
+         CREATE FUNCTION k_cascades() RETURNS trigger LANGUAGE plpgsql
+           AS 'BEGIN PERFORM 1 FROM k_row WHERE id = 1 FOR UPDATE; RETURN OLD; END';
+         CREATE TRIGGER locks BEFORE DELETE ON k_below FOR EACH ROW EXECUTE FUNCTION k_cascades()",
+    )?;
+    let (cascade, holder) = (a.by_votes(1)?, a.by_votes(2)?);
+    holder.run("BEGIN; SELECT FROM k_row WHERE id = 1 FOR UPDATE")?;
+    let refused = cascade.refused("SET lock_timeout = '500ms'; DELETE FROM k_above")?;
+    ensure!(refused.state == "55P03" || is_retryable(&refused), "{refused}");
+    Ok(())
 }

@@ -3,7 +3,7 @@
 
 use super::local_statements::{Reach, is_other_database, reach};
 use super::{capture, drop_owned, granted, if_exists, passwords, text_checks};
-use crate::pg::parse::{bytes, own_text, tag};
+use crate::pg::parse::{bytes, elements, own_text, tag};
 use crate::pg::{proc, rights, session, shmem, xact};
 use crate::report;
 use crate::transaction::{other_databases, writes_past_cluster};
@@ -49,6 +49,7 @@ pub(super) unsafe fn before(
             Reach::Here => {}
             Reach::Part(text) => capture::announce_global(stmt, text),
             Reach::Everywhere => {
+                keep_connections(stmt);
                 let text = own_text(pstmt, query);
                 text_checks::check_meaning(stmt, &text);
                 capture::announce_global(stmt, text);
@@ -85,6 +86,28 @@ unsafe fn keep_database(stmt: *const pg_sys::Node) {
             format!("permission denied to rename or drop database \"{name}\""),
             "It is the database of a multimaster cluster, whose nodes find it by its name.",
             "",
+        );
+    }
+}
+
+/// Other nodes execute a statement in the replicated database, where the server refuses to close that. Without another
+/// member nobody would refuse, and no node could come back.
+unsafe fn keep_connections(stmt: *const pg_sys::Node) {
+    // SAFETY: read as what its tag says; a wrong value raises the statement's own error.
+    let closes = unsafe {
+        tag(stmt) == NodeTag::T_AlterDatabaseStmt && {
+            let options = (*stmt.cast::<pg_sys::AlterDatabaseStmt>()).options;
+            elements::<pg_sys::DefElem>(options).into_iter().any(|option| {
+                bytes((*option).defname) == b"allow_connections" && !pg_sys::defGetBoolean(option)
+            })
+        }
+    };
+    if closes {
+        report::error(
+            PgSqlErrorCode::ERRCODE_INVALID_PARAMETER_VALUE,
+            "cannot disallow connections for the database of a multimaster cluster",
+            "Its nodes connect to it.",
+            "CONNECTION LIMIT 0 keeps ordinary roles out.",
         );
     }
 }

@@ -129,6 +129,9 @@ unsafe extern "C-unwind" fn before(
     unsafe {
         super::local_tables::recognize((*pstmt).utilityStmt);
         writes_past_cluster::check_default((*pstmt).utilityStmt);
+        if tag((*pstmt).utilityStmt) == NodeTag::T_LockStmt {
+            writes_past_cluster::locks(crate::transaction::statement_hooks::transaction());
+        }
         two_phase_statements::check_name((*pstmt).utilityStmt);
         super::deferred_triggers::check_statement((*pstmt).utilityStmt);
         super::maintenance::flush_for_vacuum((*pstmt).utilityStmt);

@@ -8,7 +8,7 @@
 use crate::locks::row_wait;
 use crate::pg::{compat, session, sys, xact};
 use crate::transaction::wal_records::LogRecord;
-use crate::transaction::{group_record, writes_past_cluster};
+use crate::transaction::{group_record, statement_hooks, writes_past_cluster};
 use core::ffi::{CStr, c_int, c_void};
 use core::sync::atomic::{AtomicPtr, Ordering};
 use mtm_logrep::lock::RowLock;
@@ -98,9 +98,25 @@ unsafe extern "C-unwind" fn ask_first(desc: *mut pg_sys::QueryDesc) {
 unsafe extern "C-unwind" fn watch(desc: *mut pg_sys::QueryDesc) {
     // SAFETY: a query that is about to run.
     unsafe {
+        if writes_past_cluster::is_past() && locks_shared_rows((*desc).estate) {
+            writes_past_cluster::locks(statement_hooks::transaction());
+        }
         if session::replicates() && session::writes(Protocol::SECOND) && !checks_foreign_key(desc) {
             visit((*desc).planstate, core::ptr::null_mut());
         }
+    }
+}
+
+/// # Safety
+/// The state of a query with row marks, which is about to run.
+unsafe fn locks_shared_rows(state: *const pg_sys::EState) -> bool {
+    // SAFETY: the caller's promise: it has a mark, or null, for each of its relations.
+    unsafe {
+        let marks =
+            (0..(*state).es_range_table_size as usize).map(|at| *(*state).es_rowmarks.add(at));
+        marks
+            .filter_map(|mark| mark.as_ref())
+            .any(|mark| strength(mark.markType).is_some() && is_shared(mark.relation))
     }
 }
 

@@ -50,6 +50,7 @@ fn check_writer() {
     // SAFETY: a variable of this process.
     if full_xid().is_some() && !unsafe { pg_sys::proc_exit_inprogress } {
         (callbacks().writes)();
+        super::writes_past_cluster::check_locks(super::statement_hooks::transaction());
     }
 }
 

@@ -11,6 +11,8 @@ use pgrx::pg_sys::{self, NodeTag, Oid};
 thread_local! {
     /// Whether the log says that this session does it.
     static TOLD: Cell<bool> = const { Cell::new(false) };
+    /// The last transaction that has locked something while it [`only_looks`].
+    static LOCKED_IN: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// Whether this session would write past the cluster if it wrote.
@@ -55,6 +57,25 @@ pub fn may_write() -> bool {
 /// they may be those of another role's function. Sessions that nodes open for a user's statement have the right.
 pub fn only_looks() -> bool {
     is_past() && !session::login().superuser && !may_write()
+}
+
+/// This transaction is about to lock rows or tables.
+pub fn locks(transaction: u32) {
+    if only_looks() {
+        LOCKED_IN.set(Some(transaction));
+    }
+}
+
+/// Before it commits writes: an ERROR if they go to nodes that have not heard of these locks.
+pub(super) fn check_locks(transaction: u32) {
+    if LOCKED_IN.take() == Some(transaction) && session::replicates() {
+        report::error(
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            "permission denied to write on all nodes under locks of one",
+            "The transaction has locked rows or tables with application_name = mtm_admin.",
+            "Change application_name between transactions.",
+        );
+    }
 }
 
 /// Before a statement: an ERROR if it would have other people's sessions write past the cluster, or pass for a node's.

@@ -14,6 +14,8 @@ use std::time::Duration;
 checks!("past_the_cluster":
     others_may_read_only,
     rights_cannot_be_borrowed,
+    no_write_rests_on_local_locks,
+    no_owner_shuts_the_nodes_out,
     granted_and_logged,
     roles_of_other_databases,
 );
@@ -220,4 +222,44 @@ fn roles_of_other_databases(a: &Arena) -> Result<()> {
     maker.run("SET application_name = 'psql'; CREATE ROLE past_other; DROP ROLE past_other")?;
     drop(maker);
     a.run(1, "DROP ROLE past_maker").map(drop)
+}
+
+/// They may be those of another role's function, which relies on them.
+fn no_write_rests_on_local_locks(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let user = super::on_the_side::owner(a, "past_locker")?;
+    user.run("CREATE TABLE seats AS SELECT 1 AS id; CREATE TABLE tickets(seat int)")?;
+    let sells = |lock: &str| {
+        format!(
+            "BEGIN; SET application_name = mtm_admin; {lock}; RESET application_name;
+             INSERT INTO tickets VALUES (1)"
+        )
+    };
+    for lock in ["SELECT FROM seats FOR UPDATE", "SELECT FROM seats FOR SHARE", "LOCK seats"] {
+        for end in ["COMMIT", "PREPARE TRANSACTION 'user-locker'"] {
+            user.run(&sells(lock))?;
+            let refused = user.refused(end)?;
+            ensure!(refused.state == "42501", "{lock}, {end}: {refused}");
+        }
+    }
+    user.run(&format!("{}; COMMIT", sells("TABLE seats")))?;
+    a.expect("SELECT count(*) FROM past_locker.tickets", "1")
+}
+
+/// Other members refuse that. But a node may be the only one, and then nobody could come back or join.
+fn no_owner_shuts_the_nodes_out(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    Arena::new(a.cluster.beside("shut", Kind::Multimaster, 1, &[])?).use_up(&[|a| {
+        a.run(1, "CREATE ROLE shuts LOGIN; ALTER DATABASE mtm OWNER TO shuts")?;
+        let owner = open(a, "shuts", "postgres", "psql")?;
+        let refused = owner.refused("ALTER DATABASE mtm ALLOW_CONNECTIONS false")?;
+        ensure!(refused.state == "22023", "{refused}");
+        owner.run("ALTER DATABASE mtm ALLOW_CONNECTIONS true")?;
+        owner.run("ALTER DATABASE mtm ALLOW_CONNECTIONS DEFAULT")?;
+        a.can_write()
+    }])
 }

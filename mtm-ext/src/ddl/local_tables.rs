@@ -33,7 +33,6 @@ thread_local! {
 /// `stmt` is a utility statement that is about to run.
 pub(super) unsafe fn recognize(stmt: *const pg_sys::Node) {
     thread_local!(static KNOWN: Cell<bool> = const { Cell::new(false) });
-    RELABELED.take();
     // SAFETY: the caller's promise; provider and callback live for ever.
     unsafe {
         if tag(stmt) == NodeTag::T_SecLabelStmt && !KNOWN.get() && is_ours(stmt.cast()) {
@@ -137,6 +136,11 @@ unsafe extern "C-unwind" fn relabel(object: *const pg_sys::ObjectAddress, label:
     }
     // Only now is it certain which are local.
     RELABELED.set(AtStake::of(family));
+}
+
+/// Those that were local when a label was last changed, unless they are settled.
+pub(super) fn take_relabeled() -> Vec<AtStake> {
+    RELABELED.take()
 }
 
 /// The table and its partitions, also those that are being detached: the server's own function leaves them out.

@@ -32,6 +32,8 @@ pub(super) struct Running {
     pub(super) copied: Vec<pg_sys::Oid>,
     /// Local tables that it may make common to all nodes.
     pub(super) local: Vec<super::local_tables::AtStake>,
+    /// Whether it changes a security label.
+    pub(super) relabels: bool,
     /// Whether the value that it adds to an enum type is there already.
     pub(super) known_value: bool,
     /// Where what it makes begins, for [`super::generated_names`].
@@ -131,6 +133,16 @@ pub(super) fn take_rebuilt(is_valid: impl Fn(&Name) -> bool) -> Vec<Name> {
         });
         lists.flat_map(|list| list.extract_if(.., |name| is_valid(name))).collect()
     })
+}
+
+/// Before a statement: it may be an event trigger's, which must not settle the tables of the one that has fired it.
+pub(super) fn keep_relabeled() {
+    let tables = super::local_tables::take_relabeled();
+    RUNNING.with_borrow_mut(|all| {
+        if let Some(entry) = all.iter_mut().rfind(|entry| entry.running.relabels) {
+            entry.running.local.extend(tables);
+        }
+    });
 }
 
 /// Whether none is running.

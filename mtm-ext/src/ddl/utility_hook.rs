@@ -125,6 +125,7 @@ unsafe extern "C-unwind" fn before(
     if unsafe { is_of_the_session((*pstmt).utilityStmt) } {
         return nothing;
     }
+    statement_stack::keep_relabeled();
     // SAFETY: the server's argument.
     unsafe {
         super::local_tables::recognize((*pstmt).utilityStmt);
@@ -219,6 +220,8 @@ unsafe extern "C-unwind" fn before(
     };
     (running.is_part, running.is_of_origin, running.renamed) = (part && !imported, origin, renamed);
     running.refused = running.refused.or(unsound);
+    // SAFETY: the server's argument.
+    running.relabels = unsafe { tag((*pstmt).utilityStmt) } == NodeTag::T_SecLabelStmt;
     // SAFETY: the server's argument.
     unsafe { refuse_before_commits(pstmt, &mut running) };
     let course = match origin {

@@ -11,6 +11,7 @@ checks!("local":
     local_partitions,
     local_labels_are_checked,
     labels_that_name_no_provider,
+    labels_beside_an_event_trigger,
     local_and_replicated_in_one_transaction,
     tables_without_pk_ignored,
     deadlock_prevention_simple,
@@ -251,4 +252,23 @@ fn remote_functions_in_every_form(a: &Arena) -> Result<()> {
     ensure!(error.state == "0A000" && error.detail.contains("in parts"), "{error}");
     session.run("ROLLBACK")?;
     a.expect("SELECT count(*) FROM l_calls", "6")
+}
+
+/// Its statements run between the change of a label and the look at the table's rows.
+fn labels_beside_an_event_trigger(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE local_watched(id int); SELECT mtm.make_table_local('local_watched')")?;
+    a.run(
+        1,
+        "INSERT INTO local_watched VALUES (1);
+         CREATE FUNCTION l_tells() RETURNS event_trigger LANGUAGE plpgsql
+           AS 'BEGIN NOTIFY l_schema; EXCEPTION WHEN OTHERS THEN END';
+         CREATE EVENT TRIGGER l_tells ON ddl_command_end EXECUTE FUNCTION l_tells()",
+    )?;
+    let unlabel = "SECURITY LABEL FOR multimaster ON TABLE local_watched IS NULL";
+    let with_rows = a.on(1)?.refused(unlabel);
+    let empty = a.run(1, "TRUNCATE local_watched").and_then(|_| a.run(1, unlabel));
+    a.run(1, "DROP FUNCTION l_tells CASCADE")?;
+    let refused = with_rows?;
+    ensure!(refused.message.contains("has rows of its own"), "{refused}");
+    empty.map(drop)
 }

@@ -19,7 +19,7 @@ pub fn behind_parentheses(sql: &[u8], from: usize, pairs: usize, escapes: bool) 
             }
             [b'\'', ..] => string(rest, escapes || is_escape(&sql[..at]))?,
             [b'"', ..] => 2 + position(&rest[1..], b"\"")?,
-            [b'-', b'-', ..] => rest.iter().position(|byte| *byte == b'\n')?,
+            [b'-', b'-', ..] => rest.iter().position(|byte| matches!(byte, b'\n' | b'\r'))?,
             [b'/', b'*', ..] => comment(rest)?,
             [b'$', ..] if !sql[..at].last().is_some_and(is_inside) => dollars(rest)?,
             _ => 1,
@@ -102,6 +102,7 @@ mod tests {
             "')', '(''', \")(\"",
             r"E'\')', 'e\'",
             "$$)$$, $a$ $$ ) $b$ $a$, a$1",
+            "1 -- (\r",
             "1 -- )\n, /* ) /* ( */ ) */ 2",
         ] {
             let sql = format!("IN ({inside}) WITH (x)");

@@ -89,10 +89,20 @@ pub(super) unsafe fn computed(
         let (_, own) = limits((*parse_one(&c)?).stmt)?;
         let from = usize::try_from((*own).location).ok()?;
         let pairs = if (*own).listdatums.is_null() { 2 } else { 1 };
-        let end = behind_parentheses(&old, from, pairs, !pg_sys::standard_conforming_strings)?;
         let values = values(parent, spec, query)?;
-        with_text(pstmt, &[&old[..from], &values, &old[end..]].concat())
+        let end = behind_parentheses(&old, from, pairs, !pg_sys::standard_conforming_strings);
+        end.and_then(|end| with_text(pstmt, &[&old[..from], &values, &old[end..]].concat()))
+            .or_else(|| refuse_spelling())
     }
+}
+
+fn refuse_spelling() -> ! {
+    crate::report::error(
+        pgrx::PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+        "cannot replicate partition bounds that are written like this",
+        "Their expressions travel as values, and it was not found where they end.",
+        "Write literals, or each string on one line.",
+    )
 }
 
 /// The table whose partition a statement makes, and the partition's limits.

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 
 checks!("no_more_rights":
+    no_bound_travels_as_an_expression,
     names_that_others_have_as_well,
     names_that_others_had_before,
     indexes_that_others_repair,
@@ -436,4 +437,21 @@ fn cast_of_a_foreign_key(a: &Arena) -> Result<()> {
     let error = error?;
     ensure!(error.state == "42501", "{error}");
     Ok(())
+}
+
+/// However it is written: other nodes would call its function, and one that returns could not refuse.
+fn no_bound_travels_as_an_expression(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE n_spelled(v text) PARTITION BY LIST (v)")?;
+    let create = |name: &str, rest: &str| {
+        format!(
+            "CREATE TABLE {name} PARTITION OF n_spelled FOR VALUES IN (current_setting('port') {rest})"
+        )
+    };
+    a.run(1, &create("n_commented", "--\r"))?;
+    if let Err(refused) = a.on(1)?.run(&create("n_continued", "|| E'a'\n'\\''")) {
+        ensure!(refused.state == "0A000", "{refused}");
+    }
+    let port = a.cluster.node(1)?.port;
+    a.run(2, &format!("INSERT INTO n_spelled VALUES ('{port}')"))?;
+    a.expect("SELECT count(*) FROM n_commented", "1")
 }

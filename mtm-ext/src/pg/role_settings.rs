@@ -3,7 +3,7 @@
 //! A process that runs users' functions has logged in as a superuser, and they have not logged in at all.
 
 use super::parse::{bytes, c_text};
-use super::{catalog, compat};
+use super::{catalog, compat, proc};
 use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int};
 use pgrx::FromDatum;
@@ -140,14 +140,10 @@ pub fn forget_own() {
 /// database by now. An administrator who withdraws something can end his users' sessions, but not this process.
 pub fn follow_database() {
     // SAFETY: variables of this process.
-    let (is_worker, here, writer) = unsafe {
-        (
-            !pg_sys::MyBgworkerEntry.is_null(),
-            pg_sys::MyDatabaseId,
-            pg_sys::GetTopTransactionIdIfAny(),
-        )
-    };
-    if !is_worker || LOOKED_IN.replace(writer) == writer && writer != pg_sys::InvalidTransactionId {
+    let (here, writer) = unsafe { (pg_sys::MyDatabaseId, pg_sys::GetTopTransactionIdIfAny()) };
+    if !proc::is_background_worker()
+        || LOOKED_IN.replace(writer) == writer && writer != pg_sys::InvalidTransactionId
+    {
         return;
     }
     let now = [here, pg_sys::InvalidOid].map(|database| entries(database, pg_sys::InvalidOid));

@@ -1,5 +1,6 @@
 //! SQL run by workers in transactions of their own.
 
+use core::ffi::CStr;
 use pgrx::pg_sys;
 
 thread_local! {
@@ -55,7 +56,7 @@ pub fn as_own<R>(body: impl FnOnce() -> R) -> R {
 /// The data directory.
 pub fn data_directory() -> std::path::PathBuf {
     // SAFETY: a C string set at server start.
-    let path = unsafe { core::ffi::CStr::from_ptr(pg_sys::DataDir) };
+    let path = unsafe { CStr::from_ptr(pg_sys::DataDir) };
     std::path::PathBuf::from(path.to_string_lossy().into_owned())
 }
 
@@ -75,16 +76,16 @@ pub fn free_for_log() -> Option<u64> {
 }
 
 /// A setting's value as text, if there is such a setting.
-pub fn setting_if_known(name: &core::ffi::CStr) -> Option<String> {
+pub fn setting_if_known(name: &CStr) -> Option<String> {
     // SAFETY: returns null or a C string that is copied at once.
     unsafe {
         let value = pg_sys::GetConfigOption(name.as_ptr(), true, false);
-        (!value.is_null()).then(|| core::ffi::CStr::from_ptr(value).to_string_lossy().into_owned())
+        (!value.is_null()).then(|| CStr::from_ptr(value).to_string_lossy().into_owned())
     }
 }
 
 /// A setting's value as text; empty if there is no such setting.
-pub fn setting(name: &core::ffi::CStr) -> String {
+pub fn setting(name: &CStr) -> String {
     setting_if_known(name).unwrap_or_default()
 }
 
@@ -99,7 +100,7 @@ pub fn time_of_day() -> String {
     // SAFETY: returns a static buffer with a C string that is copied at once.
     unsafe {
         let text = pg_sys::timestamptz_to_str(pg_sys::GetCurrentTimestamp());
-        core::ffi::CStr::from_ptr(text).to_string_lossy().into_owned()
+        CStr::from_ptr(text).to_string_lossy().into_owned()
     }
 }
 
@@ -118,43 +119,34 @@ pub fn random_u64() -> u64 {
 /// the client's or the database's `search_path` is: nobody may slip an operator of his into a query
 /// that decides what he may do, or that runs with other rights than his.
 pub fn with_own_names<R>(body: impl FnOnce() -> R) -> R {
-    // SAFETY: inside a transaction, whose end takes the setting back after an ERROR; both are C
-    // strings.
-    unsafe {
-        let level = pg_sys::NewGUCNestLevel();
-        pg_sys::set_config_option(
-            c"search_path".as_ptr(),
-            c"pg_catalog, pg_temp".as_ptr(),
-            pg_sys::GucContext::PGC_USERSET,
-            pg_sys::GucSource::PGC_S_SESSION,
-            pg_sys::GucAction::GUC_ACTION_SAVE,
-            true,
-            0,
-            false,
-        );
-        let result = body();
-        pg_sys::AtEOXact_GUC(false, level);
-        result
-    }
+    with_setting(c"search_path", c"pg_catalog, pg_temp", 0, body)
 }
 
 /// Runs `body`, a query of our own that reads the extension's views. The owner of a database can forbid views to all its
 /// sessions, from 15.8 and 16.4 on.
 pub fn with_own_views<R>(body: impl FnOnce() -> R) -> R {
-    // SAFETY: as in `with_own_names`. At this level a name that the server does not know is no ERROR.
+    // At this level a name that the server does not know is no ERROR.
+    let level = pg_sys::DEBUG2.cast_signed();
+    with_setting(c"restrict_nonsystem_relation_kind", c"", level, || as_own(body))
+}
+
+/// Runs `body` with a setting. A failure to set it is reported at `error_level`; 0 raises it.
+fn with_setting<R>(name: &CStr, value: &CStr, error_level: i32, body: impl FnOnce() -> R) -> R {
+    // SAFETY: inside a transaction, whose end takes the setting back after an ERROR; both are C
+    // strings.
     unsafe {
         let level = pg_sys::NewGUCNestLevel();
         pg_sys::set_config_option(
-            c"restrict_nonsystem_relation_kind".as_ptr(),
-            c"".as_ptr(),
+            name.as_ptr(),
+            value.as_ptr(),
             pg_sys::GucContext::PGC_USERSET,
             pg_sys::GucSource::PGC_S_SESSION,
             pg_sys::GucAction::GUC_ACTION_SAVE,
             true,
-            pg_sys::DEBUG2.cast_signed(),
+            error_level,
             false,
         );
-        let result = as_own(body);
+        let result = body();
         pg_sys::AtEOXact_GUC(false, level);
         result
     }
@@ -187,6 +179,6 @@ pub fn relation_name(relation: pg_sys::Oid) -> String {
         if name.is_null() {
             return String::new();
         }
-        core::ffi::CStr::from_ptr(name).to_string_lossy().into_owned()
+        CStr::from_ptr(name).to_string_lossy().into_owned()
     }
 }

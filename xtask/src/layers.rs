@@ -4,7 +4,7 @@
 
 use crate::artefacts::Profile;
 use crate::host::{NEWEST, default_directory, repository, this_program, yield_to_others};
-use crate::suite::{Plan, Tally};
+use crate::suite::{Plan, Reuse, Tally};
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use std::collections::VecDeque;
@@ -91,7 +91,7 @@ pub struct Options {
     /// So many clusters work through the cluster checks at the same time (default: 2 for all layers, else 1).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8))]
     clusters: Option<u8>,
-    /// cluster: each group of checks goes on with the servers of the one before, and all that is in them (default for all layers).
+    /// cluster: each group of checks goes on with the servers of the one before, and all that is in them (for all layers: until they have grown).
     #[arg(long)]
     reuse: bool,
     /// A setting for every node.
@@ -185,9 +185,12 @@ fn clusters(options: &Options) -> u8 {
     options.clusters.unwrap_or(if options.layer == Layer::All { 2 } else { 1 })
 }
 
-/// New servers for each of a hundred groups would add five minutes to a whole run.
-fn reuses(options: &Options) -> bool {
-    options.reuse || options.layer == Layer::All
+fn reuse(options: &Options) -> Reuse {
+    match options.layer {
+        _ if options.reuse => Reuse::Always,
+        Layer::All => Reuse::WhileSmall,
+        _ => Reuse::Never,
+    }
 }
 
 /// Makes the package for the newest major version.
@@ -302,7 +305,10 @@ fn run_layer(layer: Layer, options: &Options, logs: &Logs) -> Result<Option<Tall
                 let (version, clusters) = (NEWEST.to_string(), clusters(options).to_string());
                 let arguments = ["--pg", &version, "test", "--dir", &dir, "--clusters", &clusters];
                 let mut checks = own_process(options, &arguments)?;
-                checks.args(reuses(options).then_some("--reuse")).arg("cluster").args(ON_NEWEST);
+                checks
+                    .args((reuse(options) != Reuse::Never).then_some("--reuse"))
+                    .arg("cluster")
+                    .args(ON_NEWEST);
                 tally.add(observe(checks, logs, "newest")?);
             }
             Ok(Some(tally))
@@ -340,7 +346,7 @@ fn plan(options: &Options, filter: Vec<String>) -> Result<Plan> {
         plain: options.plain,
         port: options.port,
         clusters: clusters(options).into(),
-        reuse: reuses(options),
+        reuse: reuse(options),
     })
 }
 

@@ -325,8 +325,30 @@ pub struct Plan {
     pub port: Option<u16>,
     /// So many clusters at the same time, if there are as many groups of checks.
     pub clusters: usize,
-    /// Groups find what earlier ones have left, in place of new servers.
-    pub reuse: bool,
+    /// Whether groups find what earlier ones have left, in place of new servers.
+    pub reuse: Reuse,
+}
+
+/// When a group of checks goes on with the servers of the one before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reuse {
+    /// Each gets new ones.
+    Never,
+    /// New servers take seconds. So does each comparison, dump and copy of those that have grown.
+    WhileSmall,
+    /// Whatever is in them.
+    Always,
+}
+
+impl Reuse {
+    fn keeps(self, arena: &Arena) -> bool {
+        let is_small = "SELECT pg_database_size(current_database()) < pg_size_bytes('24 MB')";
+        match self {
+            Self::Never => false,
+            Self::WhileSmall => arena.ask(1, is_small).is_ok_and(|answer| answer == "t"),
+            Self::Always => true,
+        }
+    }
 }
 
 /// How many checks passed and failed.
@@ -461,7 +483,10 @@ fn work(
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
     let mut last = None;
     while let Some(group) = next() {
-        if let Some(last) = last.replace(group[0].group).filter(|_| !plan.reuse && !plan.plain) {
+        if let Some(last) = last.replace(group[0].group)
+            && !plan.plain
+            && !plan.reuse.keeps(&arena)
+        {
             arena.cluster.renew(last)?;
         }
         run_group(&mut arena, &group, order, tally)?;

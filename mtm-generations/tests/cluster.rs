@@ -8,6 +8,7 @@ const NODES: u8 = 3;
 
 struct Cluster {
     now: Instant,
+    timing: Timing,
     nodes: Vec<Membership>,
     disks: Vec<Record>,
     up: NodeSet,
@@ -20,6 +21,8 @@ struct Cluster {
     recovery_us: u64,
     /// The recovery that each node has begun last, and when it ends.
     recovering: [Option<(GenNum, Instant)>; NODES as usize],
+    /// Who had to recover, and so has refused its clients.
+    recovered: NodeSet,
 }
 
 fn node(i: usize) -> NodeId {
@@ -28,16 +31,20 @@ fn node(i: usize) -> NodeId {
 
 impl Cluster {
     fn new(seed: u64, loss_percent: u64) -> Self {
+        // Votes are waited for less long than a heartbeat, or longer, as on servers.
+        let vote_wait_us = if seed.is_multiple_of(2) { 500_000 } else { 100_000 };
+        let timing = Timing { vote_wait_us, ..Timing::default() };
         let disks: Vec<_> = (0..NODES as usize)
             .map(|i| Record::initial(node(i), 7, NodeSet::first(NODES)))
             .collect();
         let nodes = disks
             .iter()
             .enumerate()
-            .map(|(i, r)| Membership::new(*r, Timing::default(), seed + i as u64, false))
+            .map(|(i, r)| Membership::new(*r, timing, seed + i as u64, false))
             .collect();
         Self {
             now: Instant(0),
+            timing,
             nodes,
             disks,
             up: NodeSet::first(NODES),
@@ -47,6 +54,7 @@ impl Cluster {
             loss_percent,
             recovery_us: 0,
             recovering: [None; NODES as usize],
+            recovered: NodeSet::EMPTY,
         }
     }
 
@@ -61,6 +69,9 @@ impl Cluster {
     fn step(&mut self, i: usize, first: Input) {
         let mut inputs = vec![first];
         while let Some(input) = inputs.pop() {
+            if matches!(input, Input::Recovered(_)) {
+                self.recovered.insert(node(i));
+            }
             let mut out = Outbox::new();
             self.nodes[i].step(self.now, input, &mut out).expect("the driver makes no mistake");
             for effect in out.drain() {
@@ -149,7 +160,7 @@ impl Cluster {
     fn restart(&mut self, i: usize) {
         let bytes = self.disks[i].to_bytes();
         let record = Record::from_bytes(&bytes, node(i), 7).expect("it was written whole");
-        self.nodes[i] = Membership::new(record, Timing::default(), self.now.0, true);
+        self.nodes[i] = Membership::new(record, self.timing, self.now.0, true);
         self.up.insert(node(i));
         self.step(i, Input::Fenced(false));
         let mut out = Outbox::new();
@@ -207,7 +218,7 @@ fn a_minority_elects_nothing() {
 #[test]
 fn crashes_and_losses_never_make_two_generations_of_one_number_and_all_heals() {
     let mut changes = 0;
-    for seed in 1..=200u64 {
+    for seed in 1..=250u64 {
         let mut cluster = Cluster::new(seed * 7919, 30);
         for _ in 0..8 {
             let i = cluster.draw(u64::from(NODES)) as usize;
@@ -234,7 +245,7 @@ fn crashes_and_losses_never_make_two_generations_of_one_number_and_all_heals() {
         assert_eq!(cluster.nodes[0].current().generation.members.len(), 3, "seed {seed}");
         changes += cluster.elected.len();
     }
-    assert!(changes > 400, "only {changes} generations in 200 histories");
+    assert!(changes > 400, "only {changes} generations in 250 histories");
 }
 
 /// Without the one who recovers there is no majority, and it needs longer than a member usually gets.
@@ -249,4 +260,42 @@ fn a_long_recovery_comes_to_its_end() {
     cluster.restart(2);
     cluster.run(300_000);
     assert!(cluster.all_online(), "{}", cluster.describe());
+}
+
+/// Nodes learn one after the other who hears whom, and all of them want an election.
+#[test]
+fn nobody_recovers_after_all_have_restarted() {
+    let has_recovery = |seed: &u64| {
+        let mut cluster = Cluster::new(seed * 7919, 0);
+        cluster.run(500);
+        cluster.up = NodeSet::EMPTY;
+        cluster.run(100);
+        let first = cluster.draw(u64::from(NODES)) as usize;
+        for i in 0..NODES as usize {
+            cluster.restart((first + i) % NODES as usize);
+            let ms = cluster.draw(300);
+            cluster.run(ms);
+        }
+        cluster.run(5_000);
+        assert!(cluster.all_online() && !cluster.elected.is_empty(), "{}", cluster.describe());
+        !cluster.recovered.is_empty()
+    };
+    assert_eq!((1..=500).filter(has_recovery).collect::<Vec<_>>(), []);
+}
+
+#[test]
+fn no_member_recovers_because_a_node_returns() {
+    let has_recovery = |seed: &u64| {
+        let mut cluster = Cluster::new(seed * 7919, 0);
+        let away = cluster.draw(u64::from(NODES)) as usize;
+        cluster.run(500);
+        cluster.kill(away);
+        let ms = 4_000 + cluster.draw(300);
+        cluster.run(ms);
+        cluster.restart(away);
+        cluster.run(5_000);
+        assert!(cluster.all_online(), "{}", cluster.describe());
+        cluster.recovered != NodeSet::only(node(away))
+    };
+    assert_eq!((1..=500).filter(has_recovery).collect::<Vec<_>>(), []);
 }

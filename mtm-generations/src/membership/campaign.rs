@@ -10,6 +10,8 @@ use mtm_core::{GenNum, Instant, MAX_NODES, NodeId, NodeSet, Outbox, Token};
 const GRANT_WAITS: u64 = 10;
 /// After so many repetitions the time for a recovery does not become longer.
 const MOST_DOUBLINGS: u32 = 10;
+/// So many campaigns in a row are given up for members that have refused them.
+const MOST_GIVEN_UP: u8 = 2;
 
 /// A proposal under way. It lives in memory only: after a restart its number is used up, so
 /// donors are never chosen twice for one number.
@@ -215,7 +217,14 @@ impl Membership {
         self.count_votes(now, false, out);
     }
 
-    pub(super) fn vote_refused(&mut self, now: Instant, from: NodeId, num: GenNum, last: GenNum) {
+    pub(super) fn vote_refused(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        num: GenNum,
+        last: GenNum,
+        out: &mut Outbox<Effect>,
+    ) {
         let peer = &mut self.peers[from.index()];
         peer.last_vote = peer.last_vote.max(last);
         if let Some(campaign) = self.campaign.as_mut().filter(|c| c.generation.num == num) {
@@ -225,6 +234,7 @@ impl Membership {
             {
                 campaign.deadline = now;
             }
+            self.count_votes(now, false, out);
         }
     }
 
@@ -270,7 +280,13 @@ impl Membership {
             None
         };
         self.campaign = None;
-        if let Some(elected) = elected {
+        // Who has not voted is no donor, and turns its clients away until it has recovered what it has anyway. It may have
+        // wanted the same number, or not know yet who hears whom: that is over after a heartbeat (specs/adr/0110).
+        let is_refused = !campaign.refused.intersection(campaign.generation.members).is_empty();
+        if elected.is_some() && is_refused && self.given_up < MOST_GIVEN_UP {
+            self.given_up += 1;
+            self.campaign_at = Some(now.plus_us(self.timing.heartbeat_us));
+        } else if let Some(elected) = elected {
             let to =
                 campaign.generation.configured.nodes.union(campaign.asked).without(self.node());
             out.push(Effect::Send { to, message: Message::Elected(elected), after: None });

@@ -241,6 +241,8 @@ pub struct Membership {
     peers: [Peer; MAX_NODES as usize],
     campaign: Option<Campaign>,
     campaign_at: Option<Instant>,
+    /// Campaigns since the last switch that were won, and given up for a member's sake.
+    given_up: u8,
     configure: Option<Configuration>,
     /// All members of a generation with this version of the configuration were ONLINE in it.
     settled: u32,
@@ -290,6 +292,7 @@ impl Membership {
             peers: [silent; MAX_NODES as usize],
             campaign: None,
             campaign_at: None,
+            given_up: 0,
             configure: None,
             settled: 0,
             not_all_online_since: None,
@@ -610,11 +613,13 @@ impl Membership {
                 self.learn(now, current, out);
                 self.tell_dropped(from, out);
             }
-            Message::VoteRequest(generation) => self.vote_requested(from, generation, out),
+            Message::VoteRequest(generation) => self.vote_requested(now, from, generation, out),
             Message::Vote { num, last_online_in } => {
                 self.vote_received(now, from, num, last_online_in, out);
             }
-            Message::VoteRefused { num, last_vote } => self.vote_refused(now, from, num, last_vote),
+            Message::VoteRefused { num, last_vote } => {
+                self.vote_refused(now, from, num, last_vote, out);
+            }
             Message::Elected(elected) => {
                 self.asked_again(from, &elected, out);
                 self.learn(now, elected, out);

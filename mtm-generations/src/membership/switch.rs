@@ -52,6 +52,7 @@ impl Membership {
             self.record.voted_for = None;
         }
         self.must_campaign = false;
+        self.given_up = 0;
         self.not_all_online_since = None;
         if self.campaign.as_ref().is_some_and(|c| c.num() <= num) {
             self.campaign = None;

@@ -3,12 +3,13 @@
 use super::{Bug, Effect, Membership};
 use crate::generation::Generation;
 use crate::message::Message;
-use mtm_core::{NodeId, NodeSet, Outbox};
+use mtm_core::{Instant, NodeId, NodeSet, Outbox};
 
 impl Membership {
     /// A peer proposes a generation.
     pub(super) fn vote_requested(
         &mut self,
+        now: Instant,
         from: NodeId,
         generation: Generation,
         out: &mut Outbox<Effect>,
@@ -32,7 +33,12 @@ impl Membership {
             self.record.voted_for = Some(from);
             // A campaign of ours for a lower number could only elect a generation in which this
             // node may never be ONLINE.
-            self.campaign = None;
+            let was_candidate = self.campaign.take().is_some();
+            // And one for a higher number would keep it from being ONLINE in this one.
+            if was_candidate || self.campaign_at.is_some() {
+                self.campaign_at =
+                    self.campaign_at.max(Some(now.plus_us(self.timing.vote_wait_us)));
+            }
             self.persist(out);
         }
         let message =

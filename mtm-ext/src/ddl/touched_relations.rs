@@ -81,9 +81,13 @@ pub(super) unsafe fn altered(stmt: *const pg_sys::Node) {
     }
 }
 
-/// What was created or altered since the last call.
+/// What was created or altered since the last call, within the running subtransaction: what is done about the rest would
+/// be lost if that is rolled back.
 pub(crate) fn take() -> Touched {
-    let touched = TOUCHED.take();
+    // SAFETY: reads the state of this process' transaction.
+    let level = unsafe { pg_sys::GetCurrentTransactionNestLevel() };
+    let touched: Vec<Touch> =
+        TOUCHED.with_borrow_mut(|all| all.extract_if(.., |touch| touch.level >= level).collect());
     let mut all = touched.iter().map(|touch| touch.relation).collect::<Vec<_>>();
     all.sort_unstable_by_key(|relation| relation.to_u32());
     all.dedup();

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 
 checks!("shares":
+    after_a_failure_in_an_event_trigger,
     currval_after_a_change,
     increment_of_a_used_sequence,
     increment_under_load,
@@ -366,4 +367,28 @@ fn currval_after_a_change(a: &Arena) -> Result<()> {
     let current = session.one("SELECT currval('sh_current')")?;
     ensure!(current == own, "{current} instead of {own}");
     a.run(2, "DROP SEQUENCE sh_current").map(drop)
+}
+
+/// A new table `(id serial, v int)` has its shares and its replica identity.
+pub(super) fn is_ready_on_all_nodes(a: &Arena, table: &str) -> Result<()> {
+    let mut drawn = BTreeSet::new();
+    for id in a.ids() {
+        let draw = format!("BEGIN; SELECT nextval('{table}_id_seq') FROM generate_series(1, 20)");
+        drawn.extend(a.run(id, &draw)?);
+    }
+    ensure!(drawn.len() == 20 * a.ids().len(), "nodes draw the same values for {table}");
+    a.run(1, &format!("INSERT INTO {table}(v) VALUES (1); UPDATE {table} SET v = 2"))?;
+    a.expect(&format!("SELECT DISTINCT v FROM {table}"), "2")
+}
+
+/// What is done for the new table after the trigger's statement would be rolled back with that.
+fn after_a_failure_in_an_event_trigger(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE FUNCTION sh_fails() RETURNS event_trigger LANGUAGE plpgsql
+           AS 'BEGIN NOTIFY sh_schema; RAISE ''no''; EXCEPTION WHEN raise_exception THEN END';
+         CREATE EVENT TRIGGER sh_fails ON ddl_command_end EXECUTE FUNCTION sh_fails();
+         CREATE TABLE sh_triggered(id serial, v int); DROP FUNCTION sh_fails CASCADE",
+    )?;
+    is_ready_on_all_nodes(a, "sh_triggered")
 }

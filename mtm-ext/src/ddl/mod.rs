@@ -116,7 +116,7 @@ pub(crate) use local_tables::{family, is_local, is_object_here, keep_object_here
 pub(crate) use message::{emit, note_unchecked};
 pub(crate) use retry_without_functions::check_complete;
 pub(crate) use revoked_rights::{forget_rights, with_schema};
-pub(crate) use session::{mark_replicable, replicates, share};
+pub(crate) use session::{everywhere, mark_replicable, replicates, share};
 pub(crate) use skip_statement::{
     failed as failed_statement, replay_begins, tries_without_functions,
 };

@@ -5,11 +5,10 @@
 //! calls are kept whole: then their bodies are planned by themselves. Where an expression
 //! is evaluated without the planner, `setval()` is refused (`object_access`).
 
-use super::session;
 use crate::locks::advisory;
 use crate::pg::compat::{expression_tree_walker, query_tree_walker};
-use crate::pg::next_hook;
-use crate::transaction::{log_messages, notify, writes_past_cluster};
+use crate::pg::{next_hook, session, xact};
+use crate::transaction::{log_messages, notify};
 use pgrx::pg_sys::{self, NodeTag};
 use std::ffi::{c_char, c_int, c_void};
 
@@ -52,7 +51,7 @@ unsafe extern "C-unwind" fn keep_whole(function: pg_sys::Oid) -> bool {
     if !redirects() && !notify::concerns() {
         return false;
     }
-    if session::replicates() && super::remote_functions::is_listed(function) {
+    if redirects() && super::remote_functions::is_listed(function) {
         return true;
     }
     let key = pg_sys::Datum::from(function);
@@ -128,10 +127,11 @@ extern "C-unwind" fn allowed(options: c_int) -> c_int {
     }
 }
 
-/// Also where it is to act on this node only: our function looks who may do that.
+/// Also where it is to act on this node only, or every node runs it: the plan is kept for other times, so our function
+/// looks at that when it is called.
 #[pgrx::pg_guard]
 extern "C-unwind" fn redirects() -> bool {
-    session::replicates() || writes_past_cluster::is_past()
+    session::is_in_cluster() && xact::is_ordinary_process()
 }
 
 /// Puts our function in the place of the server's: of all, or of those for notifications and messages only, as the bool in `context` says. A

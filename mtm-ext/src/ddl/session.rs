@@ -25,7 +25,7 @@ pub(super) fn set_within(within: Within) {
 }
 
 /// Whether something is being executed that every node executes by itself.
-pub(super) fn everywhere() -> bool {
+pub(crate) fn everywhere() -> bool {
     WITHIN.get().everywhere
 }
 

@@ -33,7 +33,7 @@ thread_local! {
 pub fn lock(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
     // Workers and sessions of other nodes act for a session that has asked, or lock as their node's own.
     let is_client = || access::is_supervised() || writes_past_cluster::only_looks();
-    if !guc::ADVISORY_LOCKS.get() || sqlrun::is_own() || !is_client() {
+    if !guc::ADVISORY_LOCKS.get() || sqlrun::is_own() || crate::ddl::everywhere() || !is_client() {
         return advisory::take(key, mode, span, waits);
     }
     let me = proc::my_procno() as usize;

@@ -66,8 +66,8 @@ pub extern "C-unwind" fn ours() -> Oid {
     }
 }
 
-/// Whether calls are directed to it also where `setval()` is left to each node: in functions that every node runs, and
-/// where another node's transactions are applied. There they say nothing, for the origin does.
+/// Whether calls are directed to it also where `setval()` is left to each node: where another node's
+/// transactions are applied. There they say nothing, for the origin does.
 #[pgrx::pg_guard]
 pub extern "C-unwind" fn concerns() -> bool {
     xact::is_applying() || session::replicates()

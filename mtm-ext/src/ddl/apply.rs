@@ -186,10 +186,7 @@ fn apply_statement(mut s: Statement) {
     drop(found);
     drop(emptying);
     emit(&Message::End);
-    let touched = touched_relations::take();
-    lock_holders::lock_types_of(&touched.all);
-    super::identify_rows(&touched.all);
-    sequences::adjust_touched(&touched, false);
+    super::adjustments::make(&touched_relations::take(), false);
     drop(running);
 }
 

@@ -28,6 +28,7 @@ pub(crate) use known_from_library;
 
 mod acl;
 mod add_column_default;
+mod adjustments;
 mod apply;
 mod applying;
 mod capture;

@@ -7,11 +7,14 @@
 //! effects travel as those of any function.
 
 use super::statement_stack::{self, Running};
-use super::{capture, captured, context, deferred_triggers, emit, mark_replicable, side_effects};
+use super::{
+    adjustments, capture, captured, context, deferred_triggers, emit, mark_replicable,
+    side_effects, touched_relations,
+};
 use crate::guc;
 use crate::pg::compat;
 use crate::pg::parse::{bytes, c_text, elements, literal, parse_one, qualified, quoted, tag};
-use crate::pg::{next_hook, sys};
+use crate::pg::{next_hook, sys, xact};
 use crate::report;
 use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
 use pgrx::PgSqlErrorCode;
@@ -152,6 +155,8 @@ unsafe extern "C-unwind" fn after(desc: *mut pg_sys::QueryDesc, begun: Begun, ro
     }
     if statement_stack::end(begun.number).is_some() {
         capture::after(captured::Captured::End);
+        let touched = touched_relations::take();
+        touched_relations::unnoted(|| xact::keeping_locks(|| adjustments::make(&touched, false)));
     }
 }
 

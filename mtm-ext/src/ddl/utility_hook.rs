@@ -516,11 +516,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
         }
         let touched = touched_relations::take();
         super::unlogged::tell(&touched.all);
-        xact::keeping_locks(|| {
-            lock_holders::lock_types_of(&touched.all);
-            super::identify_rows(&touched.all);
-            sequences::adjust_touched(&touched, true);
-        });
+        xact::keeping_locks(|| super::adjustments::make(&touched, true));
     }
     changed_objects::cut(changed);
 }

@@ -13,6 +13,8 @@ checks!("remote_calls":
     custom_settings_pass_a_definer,
     no_index_seeds_their_numbers,
     no_null_becomes_a_text,
+    their_tables_are_like_others,
+    their_plans_serve_clients,
 );
 
 /// A session of a new role, in whose schema `f()` is a remote function with this body, and `notes` a table for all.
@@ -105,4 +107,22 @@ fn no_null_becomes_a_text(a: &Arena) -> Result<()> {
         ensure!(error.state == "0A000", "{error}");
     }
     a.expect("SELECT bool_and(is_null) FROM rs_nulls", "t")
+}
+
+fn their_tables_are_like_others(a: &Arena) -> Result<()> {
+    let body = "CREATE TABLE t(id serial, v int); INSERT INTO t(v) VALUES (0), (0)";
+    caller(a, "rc_maker", body)?.run("SELECT f()")?;
+    super::shares::is_ready_on_all_nodes(a, "rc_maker.t")
+}
+
+/// A session keeps the plans of a function that a remote one has called first.
+fn their_plans_serve_clients(a: &Arena) -> Result<()> {
+    let client = caller(a, "rc_planner", "PERFORM locks()")?;
+    client.run(
+        "CREATE FUNCTION locks() RETURNS void LANGUAGE plpgsql
+           AS 'BEGIN PERFORM pg_advisory_xact_lock(4711); END'",
+    )?;
+    client.run("SELECT f()")?;
+    client.run("BEGIN; SELECT locks()")?;
+    a.expect("SELECT pg_try_advisory_xact_lock(4711)", "f")
 }

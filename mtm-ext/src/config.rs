@@ -356,6 +356,8 @@ pub fn activate() -> io::Result<()> {
     // A campaigner of an earlier cluster may have read its state to the end after that was left.
     end_machine();
     config.publish();
+    // They call the server's own functions for advisory locks, notifications and the like.
+    crate::pg::catalog::invalidate_plans();
     // Not earlier: a server that is neither a copy nor a node takes everybody's writes.
     shmem::header().copied.store(0, Ordering::Release);
     Ok(())

@@ -100,8 +100,6 @@ fn activate_node() {
     let nodes = config.nodes.iter().map(|(node, _)| *node).collect();
     crate::durable::begin(&Record::initial(config.me, config.cluster_id, nodes));
     check_io(config::activate());
-    // They call the server's own functions for advisory locks, notifications and the like.
-    crate::pg::catalog::invalidate_plans();
     wake_monitor();
 }
 

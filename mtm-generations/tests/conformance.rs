@@ -7,7 +7,7 @@ use mtm_generations::conformance::{Plan, Violation, check};
 #[test]
 fn clusters_come_together_whatever_happened() {
     for nodes in [2, 3, 5] {
-        let plan = Plan { nodes, seeds: 0..60, ..Plan::default() };
+        let plan = Plan { nodes, seeds: 0..80, ..Plan::default() };
         let report = check(|_, _| MemoryStorage::new(), &plan)
             .unwrap_or_else(|e| panic!("{nodes} nodes: {e}"));
         println!("{nodes} nodes: {report:?}");

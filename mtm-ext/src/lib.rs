@@ -91,6 +91,7 @@ extern "C-unwind" fn _PG_init() {
     ddl::publications::init();
     rows::query_as_owner::init();
     rows::repair_policies::init();
+    rows::planner_policies::init();
     rows::init();
     rows::custom_settings::init();
     hook::init();

@@ -69,8 +69,7 @@ pub(super) fn is_watched(function: Oid) -> bool {
         Kind::Server => false,
         Kind::Sql { .. } => {
             // A statement of ours may read past forced policies, which ends where a call is told of.
-            let ours = pg_sys::SECURITY_NOFORCE_RLS | pg_sys::SECURITY_RESTRICTED_OPERATION;
-            let is_ours = rights::User::current().security_context() & ours == ours;
+            let is_ours = rights::User::current().is_confined_past_policies();
             Caller::current().is_some()
                 && !shared_caches::may_inline(applying::running() && !is_ours)
         }

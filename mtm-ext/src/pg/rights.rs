@@ -132,6 +132,12 @@ impl User {
         }
     }
 
+    /// Whether he is confined and reads past forced policies, as for a query of ours.
+    pub const fn is_confined_past_policies(self) -> bool {
+        let both = pg_sys::SECURITY_NOFORCE_RLS | pg_sys::SECURITY_RESTRICTED_OPERATION;
+        self.security_context() & both == both
+    }
+
     /// The role.
     pub const fn role(self) -> Oid {
         self.0

@@ -30,6 +30,7 @@ mod namesakes;
 mod nested_types;
 mod object_names;
 mod open_table;
+pub mod planner_policies;
 pub mod query_as_owner;
 pub mod query_as_user;
 mod range_functions;

@@ -204,6 +204,16 @@ fn policies_hold_for_functions(a: &Arena) -> Result<()> {
          CREATE UNLOGGED TABLE ap_peeking(id int PRIMARY KEY); CREATE INDEX ON ap_peeking(id) WHERE id > ap_peeks()",
     )?;
     a.run(1, "SET ROLE ap_bob; ALTER TABLE ap_peeking SET LOGGED")?;
+    // The same without any function of his. A CREATE INDEX of the server's sees nothing, and so must our queries.
+    a.run(
+        1,
+        "CREATE EXTENSION IF NOT EXISTS hstore; SET ROLE ap_bob;
+         CREATE DOMAIN ap_d AS int CHECK (CASE WHEN current_setting('restrict_nonsystem_relation_kind', true) = ''
+           THEN query_to_xml('TABLE public.ap_shown', false, true, '')::text NOT LIKE '%<id>%' END);
+         CREATE TYPE ap_c AS (a ap_d); CREATE UNLOGGED TABLE ap_u(id int PRIMARY KEY);
+         CREATE INDEX ON ap_u(id) WHERE id > (populate_record(NULL::ap_c, 'a=>1'::hstore)).a",
+    )?;
+    a.run(1, "SET ROLE ap_bob; ALTER TABLE ap_u SET LOGGED")?;
     a.run(1, GONE).map(drop)
 }
 

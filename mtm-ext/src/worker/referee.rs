@@ -273,7 +273,7 @@ impl Referee {
     }
 }
 
-/// All that goes into the text is numbers.
+/// All that goes into the text is numbers. With their exact types, no other function of that name fits better.
 fn call(question: Question) -> String {
     let header = shmem::header();
     let cluster = header.cluster_id.load(Ordering::Relaxed);
@@ -282,8 +282,12 @@ fn call(question: Question) -> String {
         Question::Grant(num) => {
             let last = machine::look(|node| node.membership().record().last_online_in);
             let last = last.unwrap_or_default();
-            format!("SELECT referee.request_grant({me}, {num}, '{cluster}', {last})")
+            format!(
+                "SELECT referee.request_grant({me}::int, {num}::bigint, '{cluster}'::pg_catalog.text, {last}::bigint)"
+            )
         }
-        Question::Clean(num) => format!("SELECT referee.clean({num}, '{cluster}')"),
+        Question::Clean(num) => {
+            format!("SELECT referee.clean({num}::bigint, '{cluster}'::pg_catalog.text)")
+        }
     }
 }

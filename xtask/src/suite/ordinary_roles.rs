@@ -259,6 +259,8 @@ fn no_referee_of_theirs(a: &Arena) -> Result<()> {
     says("the referee: the extension referee belongs to an ordinary role")?;
     let was_asked = || judge.one("SELECT count(*) FROM referee.generation").map(|rows| rows != "0");
     ensure!(!was_asked()?, "a superuser has called his function");
+    // One that fits a number without a type better is not called in its place.
+    judge.run("CREATE FUNCTION referee.clean(int, text) RETURNS void LANGUAGE sql AS ''")?;
     asks("ord_judge")?;
     until("the referee is asked", WITHIN, || Ok(was_asked()?.then_some(())))?;
     drop(judge);

@@ -105,6 +105,8 @@ pub(super) unsafe fn locked(
             check(relation, right, pg_sys::GetUserId());
             pg_sys::LockRelationOid(relation, mode);
             if find() == relation {
+                // It may have got another owner during the wait.
+                check(relation, right, pg_sys::GetUserId());
                 return relation;
             }
             pg_sys::UnlockRelationOid(relation, mode);

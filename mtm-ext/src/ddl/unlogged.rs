@@ -121,6 +121,10 @@ pub(super) fn gather(table: pg_sys::Oid) {
     }
     // SAFETY: the lock of the statement to come.
     unsafe { pg_sys::LockRelationOid(table, pg_sys::AccessExclusiveLock as i32) };
+    // It may have got another owner during the wait, or be gone.
+    if !crate::pg::rights::owns(table) {
+        return;
+    }
     // On other nodes its name may still be another table's. One that this transaction has made has no rows there.
     let Some(known) = catalog::known_to_others(table) else { return };
     let name = as_utf8(&qualified_name(table));

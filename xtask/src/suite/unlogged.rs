@@ -2,6 +2,8 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::concurrently::comes_true;
+use super::no_more_rights::role;
 use anyhow::{Result, bail, ensure};
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ checks!("unlogged":
     copies_of_the_first_release,
     equal_rows_of_several_nodes,
     with_the_owners_rights,
+    given_away_while_it_waits,
     a_view_of_the_same_name,
     written_meanwhile,
     written_afterwards,
@@ -21,6 +24,7 @@ checks!("unlogged":
     whatever_the_session_has_set,
     no_view_is_read_in_its_place,
     rows_are_taken_as_they_are,
+    shares_outlast_a_crash,
 );
 
 /// There SET UNLOGGED left all rows on all nodes.
@@ -285,4 +289,39 @@ fn no_view_is_read_in_its_place(a: &Arena) -> Result<()> {
     a.run(1, "DROP SCHEMA u_a, u_b, u_c CASCADE")?;
     ensure!(error.state == "40001", "{error}");
     Ok(())
+}
+
+/// The former owner's session must not call functions as the new one.
+fn given_away_while_it_waits(a: &Arena) -> Result<()> {
+    role(a, "u_former")?;
+    let (former, taker) = (a.by_votes(1)?.patience(Duration::from_secs(60)), a.by_votes(1)?);
+    former.run(
+        "SET ROLE u_former; SET search_path = u_former; CREATE UNLOGGED TABLE t(i int);
+         CREATE FUNCTION f(i int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+           RAISE NOTICE 'runs as %', current_user; RETURN i; END $$; CREATE INDEX ON t (f(i))",
+    )?;
+    a.run(2, "INSERT INTO u_former.t VALUES (1)")?;
+    taker.run("BEGIN; ALTER TABLE u_former.t OWNER TO mtm")?;
+    let waits = format!("SELECT pg_blocking_pids({}) <> '{{}}'", former.backend()?);
+    let (refused, taken) = Arena::both(
+        || former.refused("ALTER TABLE t SET LOGGED"),
+        || comes_true(a, 1, &waits).and_then(|()| Ok(taker.run("COMMIT")?)),
+    );
+    taken?;
+    let (error, notices) = (refused?, former.notices());
+    ensure!(!notices.iter().any(|notice| notice.contains("runs as")), "{notices:?}");
+    ensure!(error.state == "42501", "{error}");
+    a.run(1, "DROP SCHEMA u_former CASCADE").map(drop)
+}
+
+/// An unlogged sequence begins anew then, with the node's own first value.
+fn shares_outlast_a_crash(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE UNLOGGED SEQUENCE u_numbers")?;
+    let first = a.ask(2, "SELECT last_value FROM u_numbers")?;
+    a.cluster.node(2)?.kill()?;
+    a.cluster.node(2)?.start()?;
+    a.cluster.wait_online()?;
+    let drawn = a.ask(2, "SELECT nextval('u_numbers')")?;
+    ensure!(drawn == first && drawn != "1", "{drawn} after the crash, {first} before");
+    a.run(1, "DROP SEQUENCE u_numbers").map(drop)
 }

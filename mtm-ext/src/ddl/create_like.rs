@@ -59,7 +59,10 @@ unsafe fn replaced(text: &CStr) -> Option<(Vec<u8>, bool)> {
 fn keyword(text: &[u8], name: usize) -> Option<usize> {
     let before = text.get(..name)?.trim_ascii_end();
     let start = before.len().checked_sub(4)?;
-    before[start..].eq_ignore_ascii_case(b"like").then_some(start)
+    let ends_line = |byte: &u8| b"\n\r".contains(byte);
+    let may_be_comment = text[before.len()..name].iter().any(ends_line)
+        && before.rsplit(ends_line).next()?.windows(2).any(|signs| signs == b"--");
+    (before[start..].eq_ignore_ascii_case(b"like") && !may_be_comment).then_some(start)
 }
 
 /// Where the qualified name ends that begins at `start`; `None` unless the clause ends with it.

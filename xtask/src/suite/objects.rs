@@ -268,6 +268,8 @@ fn permanent_tables_like_temporary_ones(a: &Arena) -> Result<()> {
         error.state == "0A000" && error.message.contains("temporary") && !error.hint.is_empty(),
         "{error}"
     );
+    let error = session.refused("CREATE TABLE o_like2(LIKE -- like\n o_tmp)")?;
+    ensure!(error.state == "0A000", "a comment was taken for the keyword: {error}");
     a.run(1, "CREATE TABLE o_after(id int PRIMARY KEY)")?;
     Ok(())
 }

@@ -32,7 +32,7 @@ pub(super) fn announce(relation: Oid) {
             && pg_sys::get_rel_persistence(relation) as u8 != pg_sys::RELPERSISTENCE_TEMP
             && !rights::owns(relation)
         {
-            message::log_relation(Fate::Dropped, relation);
+            message::log_relations(Fate::Dropped, &[relation]);
         }
     }
 }

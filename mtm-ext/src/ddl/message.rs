@@ -33,10 +33,11 @@ pub(super) fn log(bytes: &[u8]) {
     LogRecord::Ddl(bytes).write();
 }
 
-/// Says what is about to become of a relation.
-pub(super) fn log_relation(fate: Fate, relation: pg_sys::Oid) {
-    let (schema, name) = catalog::names(relation);
-    log(&relations::encode(fate, &[Relation { schema, name }]));
+/// Says what becomes of these relations.
+pub(super) fn log_relations(fate: Fate, all: &[pg_sys::Oid]) {
+    let named =
+        all.iter().map(|one| catalog::names(*one)).map(|(schema, name)| Relation { schema, name });
+    log(&relations::encode(fate, &named.collect::<Vec<_>>()));
 }
 
 /// On a peer: passes such a message on, and returns the relations that have its names here.

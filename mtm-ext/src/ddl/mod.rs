@@ -125,7 +125,9 @@ pub(crate) use statement_stack::{rolled_back, subtransaction_ended};
 pub(crate) use table_rewrite::{forget_emptied, was_emptied};
 pub(crate) use temporary_dependencies::is_temporary;
 pub(crate) use touched_relations::{Touched, unnoted};
-pub(crate) use truncated_tables::is_truncated_on_origin;
+pub(crate) use truncated_tables::{
+    announce_truncated, expect_truncated, is_truncated_on_origin, refuse_truncate,
+};
 pub(crate) use utility_hook::init;
 pub(crate) use writes_in_rewrites::{note_query_in_rewrites, note_writes_in_rewrites};
 

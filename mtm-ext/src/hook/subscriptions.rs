@@ -1,9 +1,9 @@
 //! Workers of subscriptions. They give no statements, so all is looked at when they commit.
 
 use super::access;
-use crate::pg::xact;
+use crate::pg::{sqlrun, xact};
 use crate::transaction::{subscription_progress, writes_past_cluster};
-use crate::{cluster, report};
+use crate::{cluster, ddl, report};
 use core::cell::Cell;
 use mtm_core::GenNum;
 use pgrx::PgSqlErrorCode;
@@ -34,8 +34,11 @@ pub(super) fn before_commit() {
         subscription_progress::restore();
     }
     // Its TRUNCATE takes no writer's lock.
-    let mut emptied = xact::exclusively_locked_relations().into_iter();
-    if emptied.any(writes_past_cluster::has_replicated_rows) {
+    let mut emptied = xact::exclusively_locked_relations();
+    if emptied.iter().copied().any(writes_past_cluster::has_replicated_rows) {
         xact::mark_replicable();
+        // A trigger may have dropped one.
+        emptied.retain(|table| !sqlrun::relation_name(*table).is_empty());
+        ddl::announce_truncated(&emptied);
     }
 }

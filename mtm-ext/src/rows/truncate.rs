@@ -9,8 +9,8 @@
 use pgrx::pg_sys::{self, Relation};
 
 use crate::ddl;
+use crate::pg::compat;
 use crate::pg::parse::oids;
-use crate::pg::{bgworker, compat, sqlrun};
 use crate::rows::function_rights;
 use crate::rows::function_timeout::Work;
 use crate::transaction::writes_past_cluster;
@@ -94,6 +94,9 @@ unsafe fn referring(named: &[Relation]) -> Vec<Relation> {
             for table in more {
                 let rel = pg_sys::table_open(table, LOCK);
                 refuse_unknown(table, origin_says);
+                if !origin_says && !ddl::replays() {
+                    ddl::expect_truncated(table, (*named[0]).rd_id);
+                }
                 pg_sys::CheckTableNotInUse(rel, c"TRUNCATE".as_ptr());
                 all.push(rel);
             }
@@ -126,10 +129,7 @@ fn refuse_unknown(table: pg_sys::Oid, origin_says: bool) {
             false => origin_says && !ddl::is_truncated_on_origin(table),
         };
     if is_unknown {
-        let name = sqlrun::relation_name(table);
-        let message =
-            format!("could not truncate: table \"{name}\" refers to the table on another node");
-        bgworker::raise("40001", &message, "Its foreign key is new, or it is on that node only.");
+        ddl::refuse_truncate(table);
     }
 }
 

@@ -94,8 +94,21 @@ fn a_subscription_fills_all_nodes(a: &Arena) -> Result<()> {
     let old = node.connect_as("m_old", "xtask")?;
     old.run("INSERT INTO m_moved VALUES (1002, 'after')")?;
     arrives("changes are everywhere after a crash", "1001,12")?;
+    let keeper = a.on(2)?;
+    keeper.run(
+        "CREATE FUNCTION pg_temp.f() RETURNS int RETURN 1;
+         CREATE TABLE m_kept (id int REFERENCES m_moved DEFAULT pg_temp.f())",
+    )?;
+    keeper.run("INSERT INTO m_kept DEFAULT VALUES")?;
+    keeper.run("DISCARD TEMP")?;
+    let errors =
+        "(SELECT apply_error_count FROM pg_stat_subscription_stats WHERE subname = 'm_moved')";
+    let before = a.ask(1, errors)?;
     // No statement, and no lock of a writer, shows this on the subscriber.
     old.run("TRUNCATE m_moved")?;
+    comes_true(a, 1, &format!("SELECT {errors} > {before} OR NOT EXISTS (TABLE m_moved)"))?;
+    ensure!(keeper.one("SELECT count(*) FROM m_kept")? == "1", "another node's table was emptied");
+    admin(a, 2)?.run("DROP TABLE m_kept")?;
     arrives("it is empty everywhere", "0,0")?;
     a.run(1, "ALTER SUBSCRIPTION m_moved DISABLE")?;
     a.run(1, "ALTER SUBSCRIPTION m_moved SET (slot_name = NONE); DROP SUBSCRIPTION m_moved")?;

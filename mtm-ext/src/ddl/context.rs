@@ -1,7 +1,7 @@
 //! The context of a statement: who, when and under which settings.
 
 use super::impersonation::{self, Login};
-use super::settings::{Setting, travels};
+use super::settings::{Setting, always_travels, travels};
 use super::tablespace;
 use crate::pg::parse::{bytes, c_text};
 use crate::pg::{bgworker, compat, placeholders, rights, role_settings, session, xact};
@@ -107,7 +107,7 @@ fn lesser(session: pg_sys::Oid, current: pg_sys::Oid) -> pg_sys::Oid {
 /// What other nodes may set with this role's rights.
 fn settings_for(setter: pg_sys::Oid) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut taken = Vec::new();
-    for one in compat::settings() {
+    for one in compat::settings().into_iter().filter(|one| may_travel(*one)) {
         // SAFETY: elements point to valid settings.
         let (name, source, context) = unsafe { ((*one).name, (*one).source, (*one).context) };
         // SAFETY: names end with a zero byte.
@@ -127,6 +127,22 @@ fn settings_for(setter: pg_sys::Oid) -> Vec<(Vec<u8>, Vec<u8>)> {
         }
     }
     taken
+}
+
+/// Whether one of this process' settings is worth a look at its name: of the hundreds that nobody has set, few are.
+fn may_travel(setting: *mut pg_sys::config_generic) -> bool {
+    thread_local! {
+        /// These are the server's own, whose descriptions stay where they are.
+        static ALWAYS: Vec<*mut pg_sys::config_generic> = {
+            let mut all = compat::settings();
+            // SAFETY: elements point to valid settings, whose names end with a zero byte.
+            all.retain(|one| unsafe { CStr::from_ptr((**one).name) }.to_str().is_ok_and(always_travels));
+            all
+        };
+    }
+    // SAFETY: a valid setting.
+    let is_personal = unsafe { (*setting).source } >= pg_sys::GucSource::PGC_S_GLOBAL;
+    is_personal || ALWAYS.with(|all| all.contains(&setting))
 }
 
 /// Whether a role with fewer rights has set this for a library that is not loaded: the library would refuse it here,
@@ -228,6 +244,16 @@ pub(crate) fn set_for(role: pg_sys::Oid, name: &[u8], value: &[u8]) {
 
 /// An error has this level; 0 raises it.
 fn set_as(context: pg_sys::GucContext::Type, name: &[u8], value: &[u8], level: c_int) {
+    set_by(pg_sys::GucAction::GUC_ACTION_SAVE, context, name, value, level);
+}
+
+fn set_by(
+    action: pg_sys::GucAction::Type,
+    context: pg_sys::GucContext::Type,
+    name: &[u8],
+    value: &[u8],
+    level: c_int,
+) {
     let (name, value) = (c_text(name), c_text(value));
     // SAFETY: inside a GUC nest level; the server copies the value. An error is raised as such.
     unsafe {
@@ -236,7 +262,7 @@ fn set_as(context: pg_sys::GucContext::Type, name: &[u8], value: &[u8], level: c
             value.as_ptr(),
             context,
             pg_sys::GucSource::PGC_S_SESSION,
-            pg_sys::GucAction::GUC_ACTION_SAVE,
+            action,
             true,
             level,
             false,
@@ -355,21 +381,15 @@ fn as_in_callers_session(s: &Statement, session: pg_sys::Oid) {
     unsafe { pgrx::direct_function_call_as_datum(pg_sys::setseed, &[seed.into_datum()]) };
 }
 
-/// From 16 on the server refuses [`set`] for this one.
+/// From 16 on the server refuses [`set`] for this one. The nest level ends as if it had failed, which takes SET LOCAL back, too.
 fn set_read_only() {
-    // SAFETY: C strings. The nest level is ended as if it had failed, which takes SET LOCAL back, too.
-    unsafe {
-        pg_sys::set_config_option(
-            c"transaction_read_only".as_ptr(),
-            c"on".as_ptr(),
-            pg_sys::GucContext::PGC_USERSET,
-            pg_sys::GucSource::PGC_S_SESSION,
-            pg_sys::GucAction::GUC_ACTION_LOCAL,
-            true,
-            0,
-            false,
-        )
-    };
+    set_by(
+        pg_sys::GucAction::GUC_ACTION_LOCAL,
+        pg_sys::GucContext::PGC_USERSET,
+        READ_ONLY,
+        b"on",
+        0,
+    );
 }
 
 /// As SET ROLE, but the origin has asked for the right: a session keeps its role when the membership ends.

@@ -85,7 +85,7 @@ pub(super) fn travels(setting: &Setting<'_>) -> bool {
     if !settable {
         return false;
     }
-    if ALWAYS.contains(&name) {
+    if always_travels(name) {
         return true;
     }
     if !personal || NEVER.contains(&name) {
@@ -93,4 +93,9 @@ pub(super) fn travels(setting: &Setting<'_>) -> bool {
     }
     let custom = name.contains('.') && !name.starts_with("multimaster.");
     custom || !NEVER_PREFIXES.iter().any(|family| name.starts_with(family))
+}
+
+/// Whether it does even if nobody has set it.
+pub(super) fn always_travels(name: &str) -> bool {
+    ALWAYS.contains(&name)
 }

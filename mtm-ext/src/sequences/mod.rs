@@ -9,12 +9,15 @@
 
 mod catalog_view;
 mod column_values;
+mod definitions;
 mod exchange;
 mod last_value;
 mod pg_dump;
 
 use crate::pg::spi::Spi;
 pub(crate) use catalog_view::init;
+pub(crate) use definitions::options_as_text;
+use definitions::{Record, definition, recorded};
 pub(crate) use exchange::{
     announce_used, apply_floor, before_alter, continue_behind, floors, identity_changes,
     identity_sources, like_identity, pass, position_as_text, refuse_native_setval,
@@ -23,11 +26,10 @@ pub(crate) use exchange::{
 
 use crate::ddl::{Touched, emit, mark_replicable, publications, replicates, share, unnoted};
 use crate::guc;
-use crate::pg::catalog::{self, names, qualified_name};
+use crate::pg::catalog::{names, qualified_name};
 use crate::pg::{compat, parse, session, shmem};
 use crate::transaction::writes_past_cluster;
 use core::sync::atomic::Ordering;
-use mtm_core::NodeId;
 use mtm_core::sequence::{Definition, Position, Share, TooNarrow};
 use mtm_logrep::ddl::Message;
 use mtm_node::protocol::Protocol;
@@ -41,27 +43,6 @@ unsafe extern "C-unwind" {
         pstate: *mut pg_sys::ParseState,
         stmt: *mut pg_sys::AlterSeqStmt,
     ) -> pg_sys::ObjectAddress;
-}
-
-/// A row of `pg_sequence`, which has no binding.
-#[derive(Clone, Copy)]
-#[repr(C)]
-struct PgSequence {
-    _relation: pg_sys::Oid,
-    _type: pg_sys::Oid,
-    start: i64,
-    increment: i64,
-    max: i64,
-    min: i64,
-    _cache: i64,
-    cycle: bool,
-}
-
-/// What a user defined, and the share of it that was written into the catalog.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Record {
-    user: Definition,
-    share: Share,
 }
 
 impl Record {
@@ -257,7 +238,11 @@ fn adjust(relid: pg_sys::Oid, share: Share) -> Option<Position> {
     let is_there = is_whole(&user)
         && record.is_some_and(|record| record.share == share && record.is_in(&catalog));
     let to = if is_there { at } else { position(&user, share, at) };
-    if mine != catalog || to != at {
+    if record.is_none() && !at.called && is_new_and_logged(relid) {
+        // ALTER SEQUENCE would give it a second file, and the commit would have to remove the first.
+        definitions::overwrite(relid, &mine);
+        last_value::advance(relid, |_| to);
+    } else if mine != catalog || to != at {
         alter(relid, &mine, (to != at).then_some(to));
     }
     if record != Some(Record { user, share }) {
@@ -267,6 +252,19 @@ fn adjust(relid: pg_sys::Oid, share: Share) -> Option<Position> {
         remember(relid, &user, share);
     }
     Some(at)
+}
+
+/// Whether a locked sequence goes if what is done to it now is rolled back, and has no second position from which it
+/// begins after a crash.
+fn is_new_and_logged(relid: pg_sys::Oid) -> bool {
+    // SAFETY: the entry is read before it is given back.
+    unsafe {
+        let sequence = pg_sys::relation_open(relid, pg_sys::NoLock as i32);
+        let is = (*sequence).rd_createSubid == pg_sys::GetCurrentSubTransactionId()
+            && (*(*sequence).rd_rel).relpersistence as u8 == pg_sys::RELPERSISTENCE_PERMANENT;
+        pg_sys::relation_close(sequence, pg_sys::NoLock as i32);
+        is
+    }
 }
 
 /// All nodes continue the sequence from here: this node's part of it.
@@ -441,27 +439,6 @@ fn lock(relid: pg_sys::Oid) -> bool {
     is_permanent_sequence(relid)
 }
 
-/// What the catalog says.
-fn definition(relid: pg_sys::Oid) -> Definition {
-    let key = pg_sys::Datum::from(relid);
-    // SAFETY: a cache look-up, released below.
-    let row = unsafe { pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::SEQRELID as i32, key) };
-    if row.is_null() {
-        ereport!(ERROR, PgSqlErrorCode::ERRCODE_UNDEFINED_OBJECT, "sequence is gone");
-    }
-    // SAFETY: a row of pg_sequence has this layout.
-    let form = unsafe { *pg_sys::GETSTRUCT(row).cast::<PgSequence>() };
-    // SAFETY: taken above.
-    unsafe { pg_sys::ReleaseSysCache(row) };
-    Definition {
-        start: form.start,
-        increment: form.increment,
-        min: form.min,
-        max: form.max,
-        cycle: form.cycle,
-    }
-}
-
 /// Writes a definition, and a position if given, into catalog and sequence.
 fn alter(relid: pg_sys::Oid, to: &Definition, at: Option<Position>) {
     let Definition { start, increment, min, max, .. } = to;
@@ -491,42 +468,6 @@ fn alter(relid: pg_sys::Oid, to: &Definition, at: Option<Position>) {
     if let Some(at) = at.filter(|at| at.called) {
         last_value::advance(relid, |_| at);
     }
-}
-
-/// A row of `mtm.sequence_definitions`.
-#[derive(Clone, Copy)]
-#[repr(C)]
-struct Row {
-    _sequence: pg_sys::Oid,
-    node: i32,
-    stride: i32,
-    start: i64,
-    increment: i64,
-    min: i64,
-    max: i64,
-    cycle: bool,
-}
-
-/// What we wrote about the sequence. Not by a query: to plan one takes longer than to make a sequence.
-fn recorded(relid: pg_sys::Oid) -> Option<Record> {
-    let mut found = None;
-    // SAFETY: inside a transaction. The list has this layout, without NULL, and its first column is the index's. The
-    // snapshot is the one that a query would take, and is given back.
-    unsafe {
-        pg_sys::CommandCounterIncrement();
-        let schema = pg_sys::get_namespace_oid(c"mtm".as_ptr(), false);
-        let [list, index] = [c"sequence_definitions", c"sequence_definitions_pkey"]
-            .map(|name| pg_sys::get_relname_relid(name.as_ptr(), schema));
-        let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetTransactionSnapshot());
-        catalog::scan(list, Some(index), [(1, relid)], snapshot, |row| {
-            found = Some(*pg_sys::GETSTRUCT(row).cast::<Row>());
-            true
-        });
-        pg_sys::UnregisterSnapshot(snapshot);
-    }
-    let Row { node, stride, start, increment, min, max, cycle, .. } = found?;
-    let share = Share::new(NodeId::new(u8::try_from(node).ok()?)?, u8::try_from(stride).ok()?)?;
-    Some(Record { user: Definition { start, increment, min, max, cycle }, share })
 }
 
 fn remember(relid: pg_sys::Oid, user: &Definition, share: Share) {

@@ -48,13 +48,14 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 16] = [
+const ON_NEWEST: [&str; 17] = [
     "commit::",
     "schema::",
     "roles::defaults_that_end",
     "^rights::",
     "no_more_rights::",
     "shared_rights::",
+    "schema_details::",
     "role_settings::",
     "remote_calls::",
     "log_messages::",

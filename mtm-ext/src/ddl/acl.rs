@@ -60,6 +60,12 @@ impl Row {
         value.filter(|_| !is_null)
     }
 
+    /// Whether the running transaction has written it.
+    pub(super) fn is_written_now(&self) -> bool {
+        // SAFETY: the row of a running scan.
+        unsafe { catalog::is_written_now(self.tuple) }
+    }
+
     fn owner(&self, place: &Place) -> Oid {
         self.get(place.owner).map_or(FIRST_SUPERUSER, as_oid)
     }
@@ -70,13 +76,24 @@ pub(super) fn rows<const N: usize, R>(
     catalog: Oid,
     index: Option<Oid>,
     keys: [(i16, Oid); N],
+    look: impl FnMut(&Row) -> Option<R>,
+) -> Vec<R> {
+    rows_as_of(null_mut(), catalog, index, keys, look)
+}
+
+/// The same with a snapshot.
+pub(super) fn rows_as_of<const N: usize, R>(
+    snapshot: pg_sys::Snapshot,
+    catalog: Oid,
+    index: Option<Oid>,
+    keys: [(i16, Oid); N],
     mut look: impl FnMut(&Row) -> Option<R>,
 ) -> Vec<R> {
     let (mut found, lock) = (Vec::new(), pg_sys::AccessShareLock.cast_signed());
     // SAFETY: inside a transaction; what is opened here is closed here, and rows are read by the catalog's description.
     unsafe {
         let table = pg_sys::table_open(catalog, lock);
-        catalog::scan(catalog, index, keys, null_mut(), |tuple| {
+        catalog::scan(catalog, index, keys, snapshot, |tuple| {
             found.extend(look(&Row { table, tuple }));
             false
         });
@@ -243,6 +260,23 @@ pub(super) struct Membership {
 /// The memberships in a role, or in all, that depend on their grantor: there are none before PostgreSQL 16, and every
 /// superuser grants as the first one.
 pub(super) fn memberships(of: Option<Oid>) -> Vec<Membership> {
+    let mut all = with_any_grantor(of);
+    all.retain(|one| one.grantor != FIRST_SUPERUSER);
+    all
+}
+
+/// The roles that can be the grantor of such a membership.
+pub(super) fn administrators() -> impl Iterator<Item = Oid> {
+    with_any_grantor(None)
+        .into_iter()
+        .filter(|one| one.options & ADMIN_OPTION != 0)
+        .map(|one| one.member)
+}
+
+const ADMIN_OPTION: pg_sys::AclMode = 2;
+
+/// As [`memberships`], with those that superusers have granted.
+fn with_any_grantor(of: Option<Oid>) -> Vec<Membership> {
     const MEMBERS: Oid = Oid::from_u32(1261);
     const BY_ROLE: Oid = Oid::from_u32(2694);
     // SAFETY: a cache look-up; 0 if there is no such column.
@@ -255,10 +289,9 @@ pub(super) fn memberships(of: Option<Oid>) -> Vec<Membership> {
     let look = |row: &Row| {
         let [role, member, grantor] = roles.map(|column| row.get(column).map(as_oid));
         let has = |column: &i16| row.get(*column).is_some_and(|is| is.value() != 0);
-        let options = options.iter().zip([2, 4, 8]).filter(|(column, _)| has(column));
+        let options = options.iter().zip([ADMIN_OPTION, 4, 8]).filter(|(column, _)| has(column));
         let options = options.fold(1, |all, (_, bit)| all | bit);
-        let grantor = grantor.filter(|grantor| *grantor != FIRST_SUPERUSER)?;
-        Some(Membership { role: role?, member: member?, grantor, options })
+        Some(Membership { role: role?, member: member?, grantor: grantor?, options })
     };
     match of {
         Some(role) => rows(MEMBERS, Some(BY_ROLE), [(roles[0], role)], look),

@@ -11,10 +11,10 @@
 use super::applying::{self, Execution};
 use super::captured::Captured;
 use super::describe::{self, Identity, is_comparable};
-use super::effects::Effect;
+use super::effects::{Effect, Effects};
 use super::local_objects::{is_here_only, is_unused};
 use super::{
-    context, default_rights, expressions, grant_targets, granted, lock_holders, message,
+    classify, context, default_rights, expressions, grant_targets, granted, lock_holders, message,
     owned_objects, tablespace, unannounced,
 };
 use crate::pg::catalog::Object;
@@ -159,8 +159,8 @@ pub(super) fn notice(
         _ => return,
     };
     let Some(statement) = crate::ddl::session::compared() else { return };
-    if class.to_u32() == describe::DEFAULTS {
-        // A new one is reported by its table. One that goes with something else is not.
+    if [describe::DEFAULTS, describe::PARENTS].contains(&class.to_u32()) {
+        // These are reported by their table, but for a default that goes with something else.
         if !matches!(what, What::Dropped(_)) {
             note(statement, (pg_sys::RelationRelationId, object), What::Altered);
         }
@@ -212,6 +212,7 @@ fn dropped(class: Oid, object: Oid) -> Option<Identity> {
         return local_table(class, object);
     }
     lock_holders::lock_schema_of(class, object);
+    lock_holders::lock_parts_of_name((class, object));
     describe::identity_of_dropped(class, object)
 }
 
@@ -303,6 +304,7 @@ pub(super) unsafe fn compares(
     for (class, oid) in unsafe { grant_targets::losing_names(stmt) } {
         if oid != pg_sys::InvalidOid && !is_here_only(class, oid) {
             lock_holders::lock_schema_of(class, oid);
+            lock_holders::lock_parts_of_name((class, oid));
             let identity = describe::identity(Object { class, oid, column: 0 });
             identity.into_iter().for_each(|one| note(statement, (class, oid), What::Named(one)));
         }
@@ -360,10 +362,23 @@ pub(super) unsafe fn ended(
     mark()
 }
 
-/// After a CREATE EXTENSION that the peers execute: its script is not compared, but its schema is, which the path may choose.
-pub(super) fn note_extension(extension: Oid, origin: bool) {
-    note(0, (pg_sys::ExtensionRelationId, extension), What::Created);
-    noted(|noted| noted.travels |= origin);
+/// After a statement that the peers execute: notes the extensions that it has created or updated. What their scripts have
+/// made is not compared, but the version is, and what they have found by name.
+///
+/// # Safety
+/// `stmt` is a utility statement that has just run.
+pub(super) unsafe fn note_extensions(stmt: *const pg_sys::Node, effects: &Effects, origin: bool) {
+    // SAFETY: read as what its tag says. Our own update changes the protocol, and with it what is compared.
+    let updated = unsafe {
+        (tag(stmt) == NodeTag::T_AlterExtensionStmt && !classify::updates_us(stmt)).then(|| {
+            pg_sys::get_extension_oid((*stmt.cast::<pg_sys::AlterExtensionStmt>()).extname, true)
+        })
+    };
+    let created = effects.new_extensions().map(|one| (one, What::Created));
+    for (extension, what) in created.chain(updated.map(|one| (one, What::Altered))) {
+        note(0, (pg_sys::ExtensionRelationId, extension), what);
+        noted(|noted| noted.travels |= origin);
+    }
 }
 
 /// How much is noted now.
@@ -443,15 +458,20 @@ fn take(theirs: &[Change]) -> Vec<Change> {
             What::Named(identity) => changes.push(only_named(identity, Deed::Altered)),
             What::Dropped(identity) => {
                 let is_new = matches!(objects.remove(&key), Some((Deed::Created, _)));
-                let gone = identity.filter(|_| !is_new);
+                let gone = identity.filter(|_| !is_new || lock_holders::was_replaced(object));
                 changes.extend(gone.map(|identity| only_named(identity, Deed::Dropped)));
             }
         }
     }
+    let object = |(class, oid): &(u32, u32)| (Oid::from(*class), Oid::from(*oid));
     if !applying::replays() {
-        let altered = objects.iter().filter(|(_, (deed, _))| *deed == Deed::Altered);
-        let altered = altered.map(|((class, oid), _)| (Oid::from(*class), Oid::from(*oid)));
-        lock_holders::lock_altered(altered);
+        // What is replaced counts as created, and may be altered afterwards.
+        let altered =
+            objects.iter().filter(|(_, (deed, by))| *deed == Deed::Altered || by.len() > 1);
+        lock_holders::lock_altered(altered.map(|(key, _)| object(key)));
+    }
+    if !xact::is_applying() {
+        lock_holders::lock_needed_names(objects.keys().map(object));
     }
     // SAFETY: inside a transaction: others' changes are read as of now.
     unsafe { pg_sys::AcceptInvalidationMessages() };

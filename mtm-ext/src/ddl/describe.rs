@@ -11,6 +11,8 @@ use std::ffi::c_int;
 
 /// Columns' defaults.
 pub(super) const DEFAULTS: u32 = 2604;
+/// Tables' parents.
+pub(super) const PARENTS: u32 = 2611;
 
 /// Catalogs of objects that have names of their own on all nodes.
 const CATALOGS: [u32; 34] = [
@@ -307,7 +309,18 @@ unsafe fn column_text(column: &pg_sys::FormData_pg_attribute) -> Vec<u8> {
         // SAFETY: a cache look-up; NULL or a copy.
         other => [b" collate ", &unsafe { bytes(pg_sys::get_collation_name(other)) }[..]].concat(),
     };
-    [b"column ", &name[..], b" ", &of, &collation, not_null].concat()
+    let mut text = [b"column ", &name[..], b" ", &of, &collation, not_null].concat();
+    for (what, letter) in [
+        ("storage", column.attstorage),
+        ("compression", column.attcompression),
+        ("generated", column.attgenerated),
+        ("identity", column.attidentity),
+    ] {
+        if letter != 0 {
+            text.extend(format!(" {what} {}", char::from(letter as u8)).bytes());
+        }
+    }
+    text
 }
 
 /// What is published, and the tables and schemas that were named for it.
@@ -351,6 +364,10 @@ fn publication(oid: Oid, parts: &mut Vec<Vec<u8>>) {
 /// What an object needs. What is built in is named by nobody.
 fn needs(class: Oid, oid: Oid) -> Vec<Vec<u8>> {
     let mut needed = temporary_dependencies::needed(class, oid);
+    if class == pg_sys::ExtensionRelationId {
+        let found = temporary_dependencies::newly_needed_by_parts((class, oid)).into_iter();
+        needed.extend(found.map(|(class, oid)| Object { class, oid, column: 0 }));
+    }
     needed.dedup();
     let names = needed.into_iter().filter_map(identity);
     let mut parts: Vec<_> =

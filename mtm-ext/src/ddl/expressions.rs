@@ -5,9 +5,11 @@
 //! locks already.
 
 use super::describe::{DEFAULTS, as_oid, role, value};
+use super::{acl, references};
 use crate::pg::catalog;
 use crate::pg::parse::bytes;
 use crate::pg::rights::{self, User};
+use crate::sequences;
 use pgrx::pg_sys::{self, Datum, Oid};
 use std::num::NonZeroUsize;
 
@@ -21,6 +23,8 @@ const TYPES: u32 = 1247;
 const RELATIONS: u32 = 1259;
 const COLLATIONS: u32 = 3456;
 const SEARCH_CONFIGURATIONS: u32 = 3602;
+const OPERATORS: u32 = 2617;
+const EXTENSIONS: u32 = 3079;
 
 /// Indexes of `pg_policy` and `pg_type` by OID, and of `pg_attrdef` by table.
 const POLICY_BY_OID: u32 = 3257;
@@ -28,6 +32,7 @@ const TYPE_BY_OID: u32 = 2703;
 const DEFAULTS_BY_TABLE: u32 = 2656;
 
 /// Columns of `pg_attrdef` and `pg_policy`.
+const DEFAULT_COLUMN: u32 = 3;
 const DEFAULT_TREE: u32 = 4;
 const POLICY_TABLE: u32 = 3;
 const POLICY_ROLES: u32 = 6;
@@ -51,12 +56,16 @@ pub(super) fn of_new(class: Oid, oid: Oid) -> Vec<Vec<u8>> {
                 written(pg_sys::F_PG_GET_FUNCTION_ARGUMENTS, oid),
                 written(pg_sys::F_PG_GET_FUNCTION_RESULT, oid),
                 written(pg_sys::F_PG_GET_FUNCTION_SQLBODY, oid),
+                references::of_aggregate(oid),
             ]
         }
         RELATIONS
             if [pg_sys::RELKIND_INDEX, pg_sys::RELKIND_PARTITIONED_INDEX].contains(&kind()) =>
         {
             vec![written(pg_sys::F_PG_GET_INDEXDEF_OID, oid)]
+        }
+        RELATIONS if kind() == pg_sys::RELKIND_SEQUENCE => {
+            vec![sequences::options_as_text(oid).into_bytes()]
         }
         RELATIONS => {
             let mut parts = comments_of_columns(oid);
@@ -78,7 +87,12 @@ pub(super) fn of_changed(class: Oid, oid: Oid) -> Vec<Vec<u8>> {
     match class.to_u32() {
         RELATIONS => {
             own_rows(DEFAULTS, DEFAULTS_BY_TABLE, (2, oid), |row| {
-                parts.push(expression(b"default ", row(DEFAULT_TREE), oid));
+                let column = row(DEFAULT_COLUMN).map_or(0, |number| number.value() as i16);
+                parts.push(of_column(
+                    oid,
+                    column,
+                    &expression(b"default ", row(DEFAULT_TREE), oid),
+                ));
             });
             parts.push(limits(oid));
         }
@@ -92,10 +106,28 @@ pub(super) fn of_changed(class: Oid, oid: Oid) -> Vec<Vec<u8>> {
             parts.extend(row(POLICY_ROLES).map(roles));
         }),
         SEARCH_CONFIGURATIONS => parts = mappings(oid),
+        OPERATORS => parts = references::partners(oid),
+        EXTENSIONS => parts = version(oid),
         _ => {}
     }
     parts.retain(|part| !part.is_empty());
     parts
+}
+
+fn version(extension: Oid) -> Vec<Vec<u8>> {
+    acl::rows(
+        EXTENSIONS.into(),
+        Some(pg_sys::ExtensionOidIndexId.into()),
+        [(1, extension)],
+        |row| {
+            let text = row.get(pg_sys::Anum_pg_extension_extversion as i16)?;
+            // SAFETY: that column is a text; the result is a copy.
+            Some(
+                [&b"version "[..], &unsafe { bytes(pg_sys::text_to_cstring(text.cast_mut_ptr())) }]
+                    .concat(),
+            )
+        },
+    )
 }
 
 /// A copy of another one does not depend on that. Its version is each node's own.
@@ -259,6 +291,12 @@ fn comments_of_columns(relation: Oid) -> Vec<Vec<u8>> {
     columns
         .into_iter()
         .filter(|column| *column > 0)
-        .map(|column| comment(class, relation, column))
+        .map(|column| of_column(relation, column as i16, &comment(class, relation, column)))
         .collect()
+}
+
+fn of_column(relation: Oid, column: i16, text: &[u8]) -> Vec<u8> {
+    // SAFETY: a cache look-up; NULL or a copy.
+    let name = unsafe { bytes(pg_sys::get_attname(relation, column, true)) };
+    [b"column ", &name[..], b" ", text].concat()
 }

@@ -82,6 +82,7 @@ pub(super) unsafe fn losing_names(stmt: *const pg_sys::Node) -> Vec<(Oid, Oid)> 
                     }
                 }
             }
+            NodeTag::T_AlterOpFamilyStmt => return naming_members(&*stmt.cast()),
             NodeTag::T_DropStmt => match &*stmt.cast::<pg_sys::DropStmt>() {
                 drop if OF_TYPES.contains(&drop.removeType) => {
                     (drop.removeType, elements(drop.objects))
@@ -92,6 +93,29 @@ pub(super) unsafe fn losing_names(stmt: *const pg_sys::Node) -> Vec<(Oid, Oid)> 
         };
         let found = objects.into_iter().filter_map(|one| temporary_dependencies::found(kind, one));
         found.map(|found| (found.classId, found.objectId)).collect()
+    }
+}
+
+/// The family and the types by which members are dropped from it, which have no names of their own.
+///
+/// # Safety
+/// A statement of the parser.
+unsafe fn naming_members(alter: &pg_sys::AlterOpFamilyStmt) -> Vec<(Oid, Oid)> {
+    if !alter.isDrop {
+        return Vec::new();
+    }
+    // SAFETY: the caller's promise; look-ups that give 0 for what is missing.
+    unsafe {
+        let method = pg_sys::get_index_am_oid(alter.amname, false);
+        let family = pg_sys::get_opfamily_oid(method, alter.opfamilyname, true);
+        let items = elements::<pg_sys::CreateOpClassItem>(alter.items).into_iter();
+        let types = items.flat_map(|item| elements((*item).class_args));
+        let types =
+            types.filter_map(|one| temporary_dependencies::found(ObjectType::OBJECT_TYPE, one));
+        types
+            .map(|one| (one.classId, one.objectId))
+            .chain([(pg_sys::OperatorFamilyRelationId, family)])
+            .collect()
     }
 }
 

@@ -76,6 +76,7 @@ mod passwords;
 mod permission_checks;
 pub mod publications;
 mod redirected_calls;
+mod references;
 mod relabeled_columns;
 mod remote_functions;
 mod replay_timeout;

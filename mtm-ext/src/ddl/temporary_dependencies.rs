@@ -7,7 +7,8 @@ use crate::report;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag, ObjectAddress, ObjectType};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
+use std::ffi::CStr;
 
 /// An object: its catalog, and its number there.
 type Object = (pg_sys::Oid, pg_sys::Oid);
@@ -35,6 +36,8 @@ struct Dependency {
     internal: bool,
     /// Whether one goes with the other.
     belongs: bool,
+    /// Whether the other is its extension.
+    is_member: bool,
 }
 
 /// Which rows to read.
@@ -75,7 +78,29 @@ pub(super) fn was_common(object: Object) -> bool {
 
 /// Whether one of these is temporary or needs something that is.
 fn leads_to_temporary(objects: &[Object]) -> bool {
-    leads_to_temporary_as_of(&raw mut pg_sys::SnapshotSelfData, objects)
+    let has_schema = objects.iter().any(|(class, _)| *class == pg_sys::NamespaceRelationId);
+    (has_schema || may_have_temporary())
+        && leads_to_temporary_as_of(&raw mut pg_sys::SnapshotSelfData, objects)
+}
+
+/// False if a short look shows that the database has nothing temporary, as when a dump is restored.
+fn may_have_temporary() -> bool {
+    /// More would take as long as to follow the dependencies.
+    const MOST_SCHEMAS: usize = 100;
+    const MOST_TEMPORARY: usize = 4;
+    let (class, mut seen, mut temporary) = (pg_sys::NamespaceRelationId, 0, Vec::new());
+    // SAFETY: inside a transaction; rows of this catalog have this layout, and the snapshot is a constant of the server.
+    let are_many = unsafe {
+        catalog::scan(class, None, [], &raw mut pg_sys::SnapshotSelfData, |row| {
+            let schema = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_namespace>();
+            if CStr::from_ptr(schema.nspname.data.as_ptr()).to_bytes().starts_with(b"pg_temp_") {
+                temporary.push(schema.oid);
+            }
+            seen += 1;
+            seen > MOST_SCHEMAS || temporary.len() > MOST_TEMPORARY
+        })
+    };
+    are_many || temporary.into_iter().any(|schema| !needing((class, schema)).is_empty())
 }
 
 fn leads_to_temporary_as_of(snapshot: pg_sys::Snapshot, objects: &[Object]) -> bool {
@@ -226,6 +251,40 @@ pub(super) fn needed(class: pg_sys::Oid, object: pg_sys::Oid) -> Vec<catalog::Ob
     found
 }
 
+/// What it has come to need in this transaction.
+pub(super) fn newly_needed(object: Object) -> Vec<Object> {
+    let mut found = Vec::new();
+    scan(Rows::Of(object), |row| {
+        // SAFETY: reads the state of this process' transaction.
+        if unsafe { pg_sys::TransactionIdIsCurrentTransactionId(row.writer) } {
+            found.push(row.needs);
+        }
+    });
+    found
+}
+
+/// What goes with this object, and the members of an extension.
+pub(super) fn parts(object: Object) -> Vec<Object> {
+    let mut found = Vec::new();
+    scan(Rows::Needing(object), |row| {
+        found.extend((row.belongs || row.is_member).then_some(row.object))
+    });
+    found
+}
+
+/// What these, and their parts, have come to need of other objects in this transaction.
+pub(super) fn newly_needed_by_parts(object: Object) -> Vec<Object> {
+    let (mut inside, mut open, mut found) = (HashSet::new(), vec![object], Vec::new());
+    while let Some(one) = open.pop() {
+        if inside.insert(one) {
+            open.extend(parts(one));
+            found.extend(newly_needed(one));
+        }
+    }
+    found.retain(|one| inside.insert(*one));
+    found
+}
+
 /// What needs this object by itself, and whether for one of its columns.
 pub(super) fn needing(object: Object) -> Vec<(Object, bool)> {
     let mut found = Vec::new();
@@ -261,6 +320,7 @@ fn scan_as_of(snapshot: pg_sys::Snapshot, rows: Rows, mut each: impl FnMut(&Depe
             column,
             internal: kind == b'i',
             belongs: matches!(kind, b'a' | b'i'),
+            is_member: kind == b'e',
         });
         false
     };

@@ -445,10 +445,8 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
         unsafe { changed_objects::note_revoked(stmt, statement, running.command) };
     }
     if begun.origin || applying::running() && statement_stack::is_empty() {
-        running
-            .effects
-            .new_extensions()
-            .for_each(|one| changed_objects::note_extension(one, begun.origin));
+        // SAFETY: it has run.
+        unsafe { changed_objects::note_extensions(stmt, &running.effects, begun.origin) };
     }
     // SAFETY: it has run.
     let changed = unsafe { changed_objects::ended(stmt, running.compared, begun.origin) };

@@ -89,14 +89,8 @@ impl Known {
 /// What is committed of a relation: this transaction may have given it another name, or its name to another one. `None`
 /// if it has made the relation. Inside a transaction.
 pub fn known_to_others(relation: Oid) -> Option<Known> {
-    // SAFETY: inside a transaction. The copy uses lists of the registered snapshot, and goes before it. Each row is
-    // read as one of its catalog, whose first column is the OID.
-    unsafe {
-        let registered = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
-        let mut committed = *registered;
-        // Before the first command of this transaction.
-        committed.curcid = 0;
-        let snapshot = &raw mut committed;
+    // SAFETY: inside a transaction. Each row is read as one of its catalog, whose first column is the OID.
+    as_committed(|snapshot| unsafe {
         let of_class = |class: &pg_sys::FormData_pg_class| {
             (parse::bytes(class.relname.data.as_ptr()), class.relnamespace, class.relowner)
         };
@@ -105,7 +99,7 @@ pub fn known_to_others(relation: Oid) -> Option<Known> {
         let of_role = |role: &pg_sys::FormData_pg_authid| parse::bytes(role.rolname.data.as_ptr());
         let (classes, by_oid) = (pg_sys::RelationRelationId, pg_sys::ClassOidIndexId);
         let known = row(classes, by_oid, relation, snapshot, of_class);
-        let known = known.and_then(|(name, schema, owner)| {
+        known.and_then(|(name, schema, owner)| {
             let (schemas, by_oid) = (pg_sys::NamespaceRelationId, pg_sys::NamespaceOidIndexId);
             let schema = row(schemas, by_oid, schema, snapshot, of_schema)?;
             let (roles, by_oid) = (pg_sys::AuthIdRelationId, pg_sys::AuthIdOidIndexId);
@@ -114,9 +108,21 @@ pub fn known_to_others(relation: Oid) -> Option<Known> {
                 name: as_utf8(&parse::qualified(&[schema, name])),
                 owner: as_utf8(&owner),
             })
-        });
+        })
+    })
+}
+
+/// Runs `look` with a snapshot of all that is committed, and of nothing that this transaction has written.
+pub fn as_committed<R>(look: impl FnOnce(pg_sys::Snapshot) -> R) -> R {
+    // SAFETY: inside a transaction. The copy uses lists of the registered snapshot, and goes before it.
+    unsafe {
+        let registered = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
+        let mut committed = *registered;
+        // Before the first command of this transaction.
+        committed.curcid = 0;
+        let found = look(&raw mut committed);
         pg_sys::UnregisterSnapshot(registered);
-        known
+        found
     }
 }
 

@@ -80,6 +80,7 @@ mod optimistic;
 mod ordinary_roles;
 mod other_version;
 mod over_time;
+mod overtaken;
 mod owners;
 mod partition;
 mod past_the_cluster;
@@ -102,6 +103,7 @@ mod row_locks;
 mod row_waits;
 mod rows;
 mod schema;
+mod schema_details;
 mod schema_races;
 mod schema_waits;
 mod schemas_of_others;
@@ -220,6 +222,8 @@ const GROUPS: &[&[Check]] = &[
     standstill::CHECKS,
     schema_waits::CHECKS,
     schema_races::CHECKS,
+    schema_details::CHECKS,
+    overtaken::CHECKS,
     large::CHECKS,
     over_time::CHECKS,
     large_stream::CHECKS,

@@ -2,12 +2,10 @@
 //! the other nodes. All nodes end with the same definitions: either both have happened, or one of them ends
 //! with an error for which applications try again.
 
-mod random;
+pub(super) mod random;
 
 use super::arena::Arena;
 use super::checks;
-use super::concurrently::comes_true;
-use super::failing::admin;
 use crate::session::SqlError;
 use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
@@ -27,7 +25,6 @@ checks!("schema_races":
     another_one_is_moved,
     another_overload_is_dropped,
     another_collation_is_copied,
-    overtaken_while_it_is_applied,
     lists_give_no_rights,
     rights_by_default,
     functions_that_match_better,
@@ -54,16 +51,22 @@ checks!("schema_races":
 );
 
 /// A transaction that is open on node 2 while another session changes the schema.
-struct Race {
+pub(super) struct Race {
     /// What is there before.
     before: &'static str,
     open: &'static str,
     meanwhile: &'static str,
 }
 
-const fn race(before: &'static str, open: &'static str, meanwhile: &'static str) -> Race {
+pub(super) const fn race(
+    before: &'static str,
+    open: &'static str,
+    meanwhile: &'static str,
+) -> Race {
     Race { before, open, meanwhile }
 }
+
+pub(super) const ROLES_EXCHANGED: &str = "ALTER ROLE sr_one RENAME TO sr_x; ALTER ROLE sr_two RENAME TO sr_one; ALTER ROLE sr_x RENAME TO sr_two";
 
 const RESET: &str =
     "DROP PUBLICATION IF EXISTS sr_pub; DROP SCHEMA IF EXISTS sr, sr_other, sr_third CASCADE;
@@ -103,7 +106,7 @@ const STATE: &str = r"
         WHERE rolname LIKE 'sr\_%' AND datname = current_database()
     ) all_lines(line)";
 
-fn reset(a: &Arena) -> Result<()> {
+pub(super) fn reset(a: &Arena) -> Result<()> {
     a.run(1, RESET)?;
     for role in ["sr_one", "sr_two", "sr_three"] {
         if a.ask(1, &format!("SELECT count(*) FROM pg_roles WHERE rolname = '{role}'"))? != "0" {
@@ -164,6 +167,33 @@ fn all_commit(a: &Arena, races: &[Race]) -> Result<()> {
                 bail!("{}: {error}", what());
             }
         }
+    }
+    reset(a)
+}
+
+/// Races that only the comparison before the vote stands against, in sessions whose path begins with `sr_other`.
+pub(super) fn all_lose(a: &Arena, races: &[Race]) -> Result<()> {
+    for race in races {
+        let what = || format!("{} || {}", race.open, race.meanwhile);
+        let first = "SET lock_timeout = '15s'; SET search_path = sr_other, sr";
+        let ended = run_after(a, first, race, 1).with_context(what)?;
+        random::compare(a).with_context(what)?;
+        ensure!(
+            ended.as_ref().is_some_and(|error| error.state == "40001"),
+            "{}: {ended:?}",
+            what()
+        );
+    }
+    reset(a)
+}
+
+/// Races in which the other session may have to wait. They end with a comparison of everything.
+pub(super) fn all_alike(a: &Arena, races: &[Race]) -> Result<()> {
+    for race in races {
+        let what = || format!("{} || {}", race.open, race.meanwhile);
+        let ended = run(a, race, 1).with_context(what)?;
+        random::compare(a).with_context(what)?;
+        ensure!(matches!(ended.as_deref(), None | Some("40001")), "{}: {ended:?}", what());
     }
     reset(a)
 }
@@ -639,31 +669,6 @@ fn extensions(a: &Arena) -> Result<()> {
             "CREATE TABLE sr_other.t ()",
         )],
     )
-}
-
-/// On its origin it had nothing to do, and the list of that is on its way already.
-fn overtaken_while_it_is_applied(a: &Arena) -> Result<()> {
-    reset(a)?;
-    a.run(1, "CREATE TABLE sr.gate (a int PRIMARY KEY)")?;
-    let gates = [admin(a, 2)?, admin(a, 3)?];
-    gates.iter().try_for_each(|gate| gate.run("BEGIN; LOCK sr.gate").map(drop))?;
-    let first = a.by_votes(1)?.patience(Duration::from_secs(60));
-    first.run("BEGIN; INSERT INTO sr.gate VALUES (1); ALTER SCHEMA sr OWNER TO mtm")?;
-    let (first, second) = Arena::both(
-        || first.run("COMMIT"),
-        move || -> Result<_> {
-            let waits = "SELECT count(*) > 0 FROM pg_locks WHERE relation = 'sr.gate'::regclass AND NOT granted";
-            comes_true(a, 2, waits)?;
-            let second = a.on(2)?.run("BEGIN; ALTER SCHEMA sr OWNER TO sr_one; COMMIT");
-            drop(gates);
-            Ok(second)
-        },
-    );
-    for error in [first.err(), second?.err()].into_iter().flatten() {
-        ensure!(error.state == "40001", "{error}");
-    }
-    a.same("SELECT nspowner::regrole FROM pg_namespace WHERE nspname = 'sr'")?;
-    reset(a)
 }
 
 /// The open one writes no row on its own node, and would on the others.

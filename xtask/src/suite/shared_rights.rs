@@ -14,6 +14,7 @@ checks!("shared_rights":
     drop_owned_in_another_database,
     granted_within_create_schema,
     memberships_by_ordinary_roles,
+    granted_through_a_role_that_loses_all,
 );
 
 const OF_DATABASE: &str = "SELECT datacl FROM pg_database WHERE datname = current_database()";
@@ -150,4 +151,24 @@ fn memberships_by_ordinary_roles(a: &Arena) -> Result<()> {
         }
     }
     a.run(1, "DROP ROLE shm_boss").map(drop)
+}
+
+/// From PostgreSQL 16 on the grantor is the role that has the ADMIN OPTION, and DROP OWNED takes back what that has granted.
+fn granted_through_a_role_that_loses_all(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE ROLE shl_admin; CREATE ROLE shl_group ADMIN shl_admin; CREATE ROLE shl_heir LOGIN IN ROLE shl_admin;
+         CREATE ROLE shl_member",
+    )?;
+    for sql in ["GRANT shl_group TO shl_member", "ALTER GROUP shl_group ADD USER shl_member"] {
+        let (drops, heir) = (a.on(1)?, open(a, "shl_heir", DATABASE)?);
+        drops.run("BEGIN; DROP OWNED BY shl_admin")?;
+        if let Err(error) = heir.run(&format!("SET lock_timeout = '1s'; {sql}")) {
+            // Before 16 ALTER GROUP asks for more.
+            ensure!(["55P03", "42501"].contains(&&*error.state), "{sql}: {error}");
+        }
+        drops.run("COMMIT")?;
+        a.same("SELECT pg_has_role('shl_member', 'shl_group', 'MEMBER')")?;
+    }
+    a.run(1, "DROP ROLE shl_member, shl_heir, shl_group, shl_admin").map(drop)
 }

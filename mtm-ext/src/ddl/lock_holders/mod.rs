@@ -5,6 +5,7 @@
 //! for conflicts decide. Then the statement takes its locks here, as on one server.
 
 mod dependents;
+mod described;
 mod links;
 mod locker;
 mod new_names;
@@ -19,9 +20,10 @@ mod tables;
 mod uncompared;
 mod views;
 
+pub(super) use described::{lock_altered, lock_needed_names, lock_parts_of_name, was_replaced};
 pub(super) use locker::statement_ended;
 pub(crate) use locker::{commits, locks_released, part_rolled_back, transaction_ended};
-pub(super) use objects::{lock_altered, lock_schema_of, lock_shared, lock_types_of};
+pub(super) use objects::{lock_schema_of, lock_shared, lock_types_of};
 pub(crate) use on_peer::await_users;
 pub(crate) use proxy::serve as serve_as_proxy;
 pub(super) use uncompared::lock_default_rights;

@@ -3,7 +3,7 @@
 
 use super::dependents;
 use crate::pg::parse::{elements, tag};
-use crate::pg::{compat, lockwait, shmem, xact};
+use crate::pg::{compat, shmem, xact};
 use crate::rows;
 use core::sync::atomic::Ordering;
 use pgrx::pg_sys::{self, NodeTag, ObjectType, Oid};
@@ -52,27 +52,6 @@ pub(in crate::ddl) fn lock_schema_of(class: Oid, object: Oid) {
                 );
             }
         }
-    }
-}
-
-/// Before altered objects are described for the comparison: no other change of them commits before this one. A statement
-/// that had nothing to do has locked nothing, and on the peers it would undo one that overtakes it.
-pub(in crate::ddl) fn lock_altered(objects: impl Iterator<Item = (Oid, Oid)>) {
-    /// No column has this number.
-    const PART: u16 = u16::MAX;
-    /// A GRANT on all tables must not fill the table of locks. It writes its rows anyway.
-    const MOST: usize = 256;
-    let is_unlocked = |(class, object): &(Oid, Oid)| match *class {
-        pg_sys::RelationRelationId => !lockwait::excludes_writers(*object),
-        // See `lock_shared`.
-        pg_sys::AuthIdRelationId => false,
-        _ => true,
-    };
-    for (class, object) in objects.filter(is_unlocked).take(MOST) {
-        // SAFETY: a lock of this transaction.
-        unsafe {
-            pg_sys::LockDatabaseObject(class, object, PART, pg_sys::ExclusiveLock.cast_signed())
-        };
     }
 }
 

@@ -72,6 +72,7 @@ pub(in crate::ddl) fn lock((class, object): Object) {
             _ => {
                 if pg_sys::type_is_enum(object) {
                     pg_sys::LockDatabaseObject(class, object, 0, alone);
+                    super::described::lock_renamed((class, object));
                 }
                 dependents::with_columns_of(object)
             }

@@ -5,15 +5,15 @@
 
 use super::super::arena::Arena;
 use super::{STATE, reset};
-use crate::session::SqlError;
+use crate::session::{Session, SqlError};
 use crate::torture::dice::Dice;
 use anyhow::{Context, Result, ensure};
 use mtm_node::definitions;
 
 /// Pairs that are run each time: two minutes' worth.
-const PAIRS: std::ops::RangeInclusive<u64> = 1..=100;
+const PAIRS: u64 = 100;
 
-const BEFORE: &str = "
+pub(in crate::suite) const BEFORE: &str = "
     CREATE SCHEMA sr_other; GRANT ALL ON SCHEMA sr_other TO PUBLIC; SET search_path = sr;
     CREATE TYPE e AS ENUM ('a'); CREATE FUNCTION f() RETURNS int RETURN 1;
     CREATE TABLE t (a int PRIMARY KEY, b text, c int); CREATE TABLE u (a int, b text); CREATE TABLE sr_other.t (a int);
@@ -112,7 +112,7 @@ fn draw(dice: &mut Dice) -> String {
     text
 }
 
-const TRY_AGAIN: [&str; 3] = ["40001", "40P01", "55P03"];
+pub(in crate::suite) const TRY_AGAIN: [&str; 3] = ["40001", "40P01", "55P03"];
 
 /// Whether one server could answer a statement so, or applications try again after it.
 fn may_be_right(error: &SqlError) -> bool {
@@ -127,14 +127,14 @@ fn may_be_right(error: &SqlError) -> bool {
 }
 
 /// What a session does, with or without a transaction of its own for all of it.
-struct Script {
+pub(in crate::suite) struct Script {
     node: usize,
     together: bool,
     statements: Vec<String>,
 }
 
 impl Script {
-    fn draw(dice: &mut Dice, nodes: &[usize]) -> Self {
+    pub(in crate::suite) fn draw(dice: &mut Dice, nodes: &[usize]) -> Self {
         Self {
             node: *dice.pick(nodes),
             together: !dice.once_in(3),
@@ -142,14 +142,13 @@ impl Script {
         }
     }
 
-    /// Runs it; what is refused is left out. At the end of a transaction the answer must be one for which
-    /// applications try again.
-    fn run(&self, a: &Arena) -> Result<()> {
-        let session = a.on(self.node)?;
-        session.run("SET search_path = sr; SET lock_timeout = '300ms'")?;
-        if self.together {
-            session.run("BEGIN")?;
-        }
+    /// One for a transaction that somebody else begins and ends.
+    pub(in crate::suite) fn draw_open(dice: &mut Dice, node: usize) -> Self {
+        Self { together: true, ..Self::draw(dice, &[node]) }
+    }
+
+    /// Gives its statements; what is refused is left out.
+    pub(in crate::suite) fn give(&self, session: &Session) -> Result<()> {
         for statement in &self.statements {
             let refused = if self.together {
                 session.run("SAVEPOINT s")?;
@@ -163,6 +162,18 @@ impl Script {
                 ensure!(may_be_right(&error), "{statement}: {error}");
             }
         }
+        Ok(())
+    }
+
+    /// Runs it in a session of its own. At the end of a transaction the answer must be one for which
+    /// applications try again.
+    pub(in crate::suite) fn run(&self, a: &Arena) -> Result<()> {
+        let session = a.on(self.node)?;
+        session.run("SET search_path = sr; SET lock_timeout = '300ms'")?;
+        if self.together {
+            session.run("BEGIN")?;
+        }
+        self.give(&session)?;
         if self.together
             && let Err(error) = session.run("COMMIT")
         {
@@ -180,7 +191,7 @@ impl std::fmt::Display for Script {
 }
 
 /// Names what differs, or shows rows and definitions that do.
-pub(super) fn compare(a: &Arena) -> Result<()> {
+pub(in crate::suite) fn compare(a: &Arena) -> Result<()> {
     let ask = |id: usize| -> Result<_> {
         Ok(definitions::entries(a.run(
             id,
@@ -193,15 +204,18 @@ pub(super) fn compare(a: &Arena) -> Result<()> {
     a.same(STATE).map(drop)
 }
 
-fn pairs() -> Result<std::ops::RangeInclusive<u64>> {
-    let Ok(text) = std::env::var("MTM_PAIRS") else { return Ok(PAIRS) };
+/// The numbers of the pairs to run: so many, unless others are asked for.
+pub(in crate::suite) fn pairs(usual: u64) -> Result<std::ops::RangeInclusive<u64>> {
+    let Ok(text) = std::env::var("MTM_PAIRS") else { return Ok(1..=usual) };
     let (first, last) = text.split_once('-').unwrap_or((&text, &text));
-    Ok(first.parse()?..=last.parse()?)
+    let number =
+        |text: &str| text.parse().context("MTM_PAIRS is a number, or two with a - between them");
+    Ok(number(first)?..=number(last)?)
 }
 
 /// Two sessions that change the schema at once.
 pub(super) fn pairs_by_lot(a: &Arena) -> Result<()> {
-    for number in pairs().context("MTM_PAIRS is a number, or two with a - between them")? {
+    for number in pairs(PAIRS)? {
         reset(a)?;
         a.run(1, BEFORE)?;
         let mut dice = Dice::new(number);

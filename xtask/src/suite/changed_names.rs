@@ -3,6 +3,8 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::concurrently::comes_true;
+use super::failing::admin;
 use super::no_more_rights::{role, session_of};
 use crate::session::Session;
 use crate::wait::until;
@@ -34,6 +36,7 @@ checks!("changed_names":
     tables_that_take_a_name_meanwhile,
     parts_of_local_tables_stay_local,
     rights_in_a_race,
+    operators_of_keys_in_another_schema,
     notes_of_nodes_are_no_data,
     no_owner_makes_a_large_object_local,
     tables_that_are_dropped_on_one_node,
@@ -368,7 +371,7 @@ fn values_that_cannot_be_written(a: &Arena) -> Result<()> {
     ensure!(error.to_string().contains("cannot be sent to other nodes"), "{error}");
     // Without a key, a lock travels with all values of its row.
     session.run("CREATE TABLE k (v pair)")?;
-    let admin = super::failing::admin(a, 1)?.patience(Duration::from_secs(120));
+    let admin = admin(a, 1)?.patience(Duration::from_secs(120));
     admin.run("INSERT INTO cn_values.k VALUES ((0, ('x' || repeat('0', 270000000))::varbit))")?;
     let error = session.refused("SELECT FROM k FOR UPDATE; INSERT INTO t VALUES (1)")?;
     ensure!(error.to_string().contains("cannot be sent to other nodes"), "{error}");
@@ -481,7 +484,7 @@ fn nobody_borrows_the_right_to_write_locally(a: &Arena) -> Result<()> {
     session.run("RESET application_name; DROP TABLE p, bait")?;
     // The server writes as the owner for a superuser's REFRESH.
     session.run("CREATE MATERIALIZED VIEW m AS TABLE t; CREATE UNIQUE INDEX ON m (id)")?;
-    super::failing::admin(a, 1)?.run("REFRESH MATERIALIZED VIEW CONCURRENTLY cn_borrow.m")?;
+    admin(a, 1)?.run("REFRESH MATERIALIZED VIEW CONCURRENTLY cn_borrow.m")?;
     a.expect("SELECT count(*) FROM cn_borrow.t", "1")
 }
 
@@ -494,7 +497,7 @@ fn tables_that_take_a_name_meanwhile(a: &Arena) -> Result<()> {
          CREATE SCHEMA cn_b; CREATE TABLE cn_b.t PARTITION OF cn_a.gate DEFAULT;
          CREATE SCHEMA cn_decoy; CREATE UNLOGGED TABLE cn_decoy.t (id int); INSERT INTO cn_decoy.t VALUES (666)",
     )?;
-    let holder = super::failing::admin(a, 2)?;
+    let holder = admin(a, 2)?;
     holder.run("BEGIN; LOCK cn_a.first")?;
     let asker = a.on(2)?.patience(SOON);
     let found = std::thread::scope(|scope| {
@@ -598,7 +601,7 @@ fn nor_from_an_administrators_maintenance(a: &Arena) -> Result<()> {
          CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN PERFORM cn_upkeep.g(); RETURN $1; END $$;
          CREATE TABLE bait (id int PRIMARY KEY); INSERT INTO bait VALUES (1); CREATE INDEX ON bait (f(id))",
     )?;
-    let admin = super::failing::admin(a, 2)?;
+    let admin = admin(a, 2)?;
     for what in [
         "SET LOCAL application_name = x; INSERT INTO cn_upkeep.t VALUES (1)".to_owned(),
         format!("SELECT lo_put({object}, 0, $$b$$)"),
@@ -654,4 +657,38 @@ fn relations_of_others_are_dropped(a: &Arena) -> Result<()> {
     a.same("SELECT r FROM cn_drops.t ORDER BY id")?;
     eve.run("DROP SCHEMA cn_drops CASCADE")?;
     a.expect("SELECT to_regnamespace('cn_drops') IS NULL", "t")
+}
+
+/// A schema is replaced while a peer waits to check a foreign key with an operator of it, as the table's owner.
+fn operators_of_keys_in_another_schema(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE SCHEMA cn_ext; CREATE EXTENSION seg SCHEMA cn_ext; CREATE DOMAIN cn_key AS cn_ext.seg;
+         CREATE TABLE cn_keys (k cn_key PRIMARY KEY, n int); INSERT INTO cn_keys VALUES ('1', 1), ('2', 2);
+         CREATE TABLE cn_uses (id int PRIMARY KEY, k cn_key REFERENCES cn_keys); INSERT INTO cn_uses VALUES (1, '2')",
+    )?;
+    let (gate, deletes) = (admin(a, 2)?, a.by_votes(1)?.patience(SOON));
+    gate.run("BEGIN; LOCK cn_uses IN EXCLUSIVE MODE")?;
+    let (deleted, replaced) = Arena::both(
+        || deletes.run("DELETE FROM cn_keys WHERE n = 1"),
+        move || -> Result<()> {
+            comes_true(
+                a,
+                2,
+                "SELECT count(*) > 0 FROM pg_locks WHERE relation = 'cn_uses'::regclass AND NOT granted",
+            )?;
+            // On that node alone, so that it need not wait for node 3, which has checked the key already.
+            gate.run(
+                "ALTER SCHEMA cn_ext RENAME TO cn_was; CREATE SCHEMA cn_ext;
+                 CREATE FUNCTION cn_ext.eq(cn_was.seg, cn_was.seg) RETURNS bool LANGUAGE plpgsql AS
+                   $$ BEGIN RAISE 'runs as %', current_user; END $$;
+                 CREATE OPERATOR cn_ext.= (LEFTARG = cn_was.seg, RIGHTARG = cn_was.seg, FUNCTION = cn_ext.eq); COMMIT",
+            )?;
+            Ok(())
+        },
+    );
+    replaced?;
+    admin(a, 2)?.run("DROP SCHEMA cn_ext CASCADE; ALTER SCHEMA cn_was RENAME TO cn_ext")?;
+    deleted?;
+    a.run(1, "DROP TABLE cn_uses, cn_keys; DROP SCHEMA cn_ext CASCADE").map(drop)
 }

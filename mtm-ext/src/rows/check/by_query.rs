@@ -28,6 +28,7 @@ struct Plan {
 }
 
 /// One side of a comparison of rows.
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct Column {
     /// As SQL writes it.
     pub(super) text: CString,
@@ -35,6 +36,7 @@ pub(super) struct Column {
 }
 
 /// One condition: `left operator right`.
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct Condition {
     pub(super) left: Column,
     pub(super) operator: Oid,
@@ -47,7 +49,12 @@ pub(super) struct Condition {
 /// of these types.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct Question {
-    text: CString,
+    /// What stands before the conditions, and after them. They are written when it is planned.
+    head: Vec<u8>,
+    tail: String,
+    conditions: Vec<Condition>,
+    /// Those that the conditions name, but for the server's own.
+    schemas: Vec<Oid>,
     types: Vec<Oid>,
     /// The table, whose owner asks: what is constant in its indexes, and casts to its types, are computed.
     table: Oid,
@@ -62,9 +69,7 @@ impl Question {
         types: Vec<Oid>,
         lock: &str,
     ) -> Self {
-        let rows = rows_with(table, "x", conditions);
-        let parts: [&[u8]; 5] = [b"SELECT 1", &rows, b" FOR ", lock.as_bytes(), b" OF x"];
-        Self::of_parts(&parts, types, table)
+        Self::of_parts(b"SELECT 1", table, conditions, format!(" FOR {lock} OF x"), types)
     }
 
     /// Whether the periods of the rows that are found together cover the last parameter.
@@ -77,15 +82,12 @@ impl Question {
         types: Vec<Oid>,
         period: &CStr,
     ) -> Self {
-        let rows = rows_with(table, "x", conditions);
         let whole = format!(
             " FOR KEY SHARE OF x) p HAVING ${} OPERATOR(pg_catalog.<@) pg_catalog.range_agg(p.r)",
             types.len()
         );
-        let period = period.to_bytes();
-        let select = b"SELECT 1 FROM (SELECT x.";
-        let parts = [select, period, b" AS r", &rows, whole.as_bytes()];
-        Self::of_parts(&parts, types, table)
+        let select = [b"SELECT 1 FROM (SELECT x.", period.to_bytes(), b" AS r"].concat();
+        Self::of_parts(&select, table, conditions, whole, types)
     }
 
     /// These columns of all rows that are found.
@@ -99,35 +101,71 @@ impl Question {
         types: Vec<Oid>,
     ) -> Self {
         let columns: Vec<&[u8]> = columns.iter().map(|column| column.to_bytes()).collect();
-        let rows = rows_with(table, "x", conditions);
-        let parts: [&[u8]; 4] =
-            [b"SELECT x.", &columns.join(&b", x."[..]), &rows, b" FOR SHARE OF x"];
-        Self::of_parts(&parts, types, table)
+        let select = [&b"SELECT x."[..], &columns.join(&b", x."[..])].concat();
+        Self::of_parts(&select, table, conditions, " FOR SHARE OF x".to_owned(), types)
     }
 
-    fn of_parts(parts: &[&[u8]], types: Vec<Oid>, table: Oid) -> Self {
-        let text = CString::new(parts.concat()).expect("names have no zero byte");
-        Self { text, types, table }
+    fn of_parts(
+        select: &[u8],
+        table: Oid,
+        conditions: &[Condition],
+        tail: String,
+        types: Vec<Oid>,
+    ) -> Self {
+        let from: &[u8] = match relkind(table) {
+            pg_sys::RELKIND_PARTITIONED_TABLE => b" FROM ",
+            _ => b" FROM ONLY ",
+        };
+        let head = [select, from, &qualified_name(table), b" x"].concat();
+        let schemas = conditions.iter().flat_map(Condition::schemas).collect();
+        Self { head, tail, conditions: conditions.to_vec(), schemas, types, table }
     }
-}
 
-/// ` FROM table WHERE conditions`.
-fn rows_with(table: Oid, alias: &str, conditions: &[Condition]) -> Vec<u8> {
-    let only = match relkind(table) {
-        pg_sys::RELKIND_PARTITIONED_TABLE => "",
-        _ => "ONLY ",
-    };
-    let mut text = format!(" FROM {only}").into_bytes();
-    text.extend_from_slice(&qualified_name(table));
-    text.extend_from_slice(format!(" {alias}").as_bytes());
-    for (i, condition) in conditions.iter().enumerate() {
-        text.extend_from_slice(if i == 0 { b" WHERE " } else { b" AND " });
-        text.extend_from_slice(&condition.text());
+    /// Keeps the names of these schemas: the owner of one could put operators of his own under it.
+    fn lock_schemas(&self) {
+        for schema in &self.schemas {
+            let mode = pg_sys::AccessShareLock.cast_signed();
+            // SAFETY: a lock of this transaction.
+            unsafe { pg_sys::LockDatabaseObject(pg_sys::NamespaceRelationId, *schema, 0, mode) };
+        }
     }
-    text
+
+    fn text(&self) -> CString {
+        let mut text = self.head.clone();
+        for (i, condition) in self.conditions.iter().enumerate() {
+            text.extend_from_slice(if i == 0 { b" WHERE " } else { b" AND " });
+            text.extend_from_slice(&condition.text());
+        }
+        text.extend_from_slice(self.tail.as_bytes());
+        CString::new(text).expect("names have no zero byte")
+    }
 }
 
 impl Condition {
+    /// Of its operator, the types that this takes, and its collation.
+    fn schemas(&self) -> Vec<Oid> {
+        let (mut left, mut right) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
+        // SAFETY: a cache look-up, with pointers to our variables.
+        unsafe { pg_sys::op_input_types(self.operator, &raw mut left, &raw mut right) };
+        let named = [
+            (pg_sys::OperatorRelationId, self.operator),
+            (pg_sys::TypeRelationId, left),
+            (pg_sys::TypeRelationId, right),
+            (pg_sys::CollationRelationId, self.collation.unwrap_or_default()),
+        ];
+        let schema = |(class, object)| {
+            let address =
+                pg_sys::ObjectAddress { classId: class, objectId: object, objectSubId: 0 };
+            // SAFETY: a cache look-up of what a key needs.
+            unsafe { pg_sys::get_object_namespace(&raw const address) }
+        };
+        named
+            .into_iter()
+            .filter(|(_, object)| object.to_u32() >= pg_sys::FirstNormalObjectId)
+            .map(schema)
+            .collect()
+    }
+
     fn text(&self) -> Vec<u8> {
         // SAFETY: PostgreSQL appends to the buffer, which it has made.
         unsafe {
@@ -259,6 +297,7 @@ impl Plans {
         if function_rights::leaves_functions() && target::may_call(question.table) {
             function_rights::refuse_left();
         }
+        question.lock_schemas();
         let before =
             function_rights::adopt(question.table, crate::rows::function_timeout::Work::Search);
         let answer = rights::acting_as(User::of_owner(question.table).past_policies(), execute);
@@ -291,9 +330,8 @@ impl Plans {
             if self.plans.len() >= PLANS_MAX {
                 self.forget();
             }
-            let mut types = question.types.clone();
-            let plan =
-                pg_sys::SPI_prepare(question.text.as_ptr(), types.len() as i32, types.as_mut_ptr());
+            let (text, mut types) = (question.text(), question.types.clone());
+            let plan = pg_sys::SPI_prepare(text.as_ptr(), types.len() as i32, types.as_mut_ptr());
             if plan.is_null() {
                 failed("prepare a check");
             }

@@ -17,7 +17,7 @@ use mtm_core::wire::DecodeError;
 pub enum Fate {
     /// They were other roles'. Rows that follow may be meant for new ones of the same names.
     Dropped = 12,
-    /// The TRUNCATE that follows empties them. It names only those whose rows travel.
+    /// The TRUNCATE that follows empties them, or a subscription's has. It names only those whose rows travel.
     Truncated = 13,
 }
 

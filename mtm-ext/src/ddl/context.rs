@@ -334,8 +334,12 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
     }
     set(b"check_function_bodies", b"off");
     ensure(b"session_replication_role", if whole { b"origin" } else { b"replica" });
+    // A schema change has it only for SET role FROM CURRENT.
+    if let Some((_, name)) = s.settings.iter().find(|(of, name)| of == ROLE && name != b"none") {
+        set_role(asks, name);
+    }
     if whole {
-        as_in_callers_session(s, asks);
+        as_in_callers_session(s);
     }
     // RESET ALL asks for no rights, and a worker's own value lets no trigger fire.
     let spared = whole.then(|| bgworker::spare_from_reset(c"session_replication_role"));
@@ -367,13 +371,9 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
 }
 
 /// Gives what every node executes by itself the rest of its session, until the nest level ends.
-fn as_in_callers_session(s: &Statement, session: pg_sys::Oid) {
-    for (name, value) in &s.settings {
-        match (&name[..], &value[..]) {
-            (READ_ONLY, b"on") => set_read_only(),
-            (ROLE, _) => set_role(session, value),
-            _ => {}
-        }
+fn as_in_callers_session(s: &Statement) {
+    if s.settings.iter().any(|(name, value)| name == READ_ONLY && value == b"on") {
+        set_read_only();
     }
     // A function of somebody's index may have called setseed() in this process.
     let seed = RandomState::new().hash_one(()) as f64 / u64::MAX as f64;

@@ -6,6 +6,7 @@ use super::schema_races::{ROLES_EXCHANGED, all_alike, all_lose, race};
 use anyhow::Result;
 
 checks!("schema_details":
+    the_current_role_as_a_setting,
     another_commutator,
     columns_of_another_model,
     said_of_another_column,
@@ -180,5 +181,23 @@ fn replaced_and_then_dropped(a: &Arena) -> Result<()> {
             "CREATE OR REPLACE RULE r AS ON INSERT TO t DO INSTEAD NOTHING; DROP RULE r ON t",
             "CREATE TABLE t (a int)",
         )],
+    )
+}
+
+fn the_current_role_as_a_setting(a: &Arena) -> Result<()> {
+    let made = "RETURNS name LANGUAGE sql SET role FROM CURRENT AS 'SELECT current_user'";
+    a.run(
+        1,
+        &format!(
+            "CREATE ROLE sd_current; CREATE SCHEMA AUTHORIZATION sd_current;
+             SET ROLE sd_current; CREATE FUNCTION sd_current.his() {made};
+             ALTER ROLE sd_current SET role FROM CURRENT;
+             RESET ROLE; CREATE FUNCTION sd_current.anybodys() {made}"
+        ),
+    )?;
+    a.expect(
+        "SELECT sd_current.his(), sd_current.anybodys() = session_user, rolconfig
+           FROM pg_roles WHERE rolname = 'sd_current'",
+        "sd_current,t,{role=sd_current}",
     )
 }

@@ -329,7 +329,7 @@ fn take(
         }
         let rows: Vec<_> = values(&rows).flatten().map(String::into_bytes).collect();
         super::harmless_look::does_more();
-        // As they were written. The path stays the session's, for the functions of indexes.
+        // As they were written. The path is left to the functions of indexes.
         let [_path, literals @ ..] = context::LITERALS;
         context::with_settings(&literals, || rows::store(table, &rows));
     }

@@ -185,7 +185,7 @@ pub fn acting_as<R>(user: User, work: impl FnOnce() -> R) -> R {
     work()
 }
 
-/// Runs `work` as the owner of a table. What his functions set is taken back.
+/// Runs `work` as the owner of a table, as the server builds its indexes. What his functions set is taken back.
 ///
 /// # Safety
 /// Inside a transaction; the table is open.
@@ -193,6 +193,7 @@ pub unsafe fn as_owner<R>(table: pg_sys::Relation, work: impl FnOnce() -> R) -> 
     // SAFETY: the caller's promise; the level is ended here, or by the abort of the transaction.
     unsafe {
         let level = pg_sys::NewGUCNestLevel();
+        super::compat::take_path_of_maintenance();
         let result = acting_as(User::owner(table), work);
         pg_sys::AtEOXact_GUC(false, level);
         result

@@ -253,3 +253,12 @@ pub unsafe fn set_authenticated_user(role: pg_sys::Oid, _is_superuser: bool) -> 
     unsafe { core::mem::transmute::<*mut c_void, SetAuthenticatedUser>(function)(role) };
     true
 }
+
+/// Takes the `search_path` with which the server builds indexes.
+///
+/// # Safety
+/// Within a level of settings, whose end takes it back.
+pub unsafe fn take_path_of_maintenance() {
+    // SAFETY: the caller's promise.
+    unsafe { pg_sys::RestrictSearchPath() }
+}

@@ -210,3 +210,9 @@ pub unsafe fn set_authenticated_user(role: pg_sys::Oid, is_superuser: bool) -> b
     };
     true
 }
+
+/// Takes the `search_path` with which the server builds indexes: that is the session's.
+///
+/// # Safety
+/// Within a level of settings, whose end takes it back.
+pub const unsafe fn take_path_of_maintenance() {}

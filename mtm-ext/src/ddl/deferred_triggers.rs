@@ -38,11 +38,9 @@ pub(super) fn call_ends(is_statement: bool) {
     if left.is_empty() {
         return;
     }
-    // SAFETY: reads a variable of the session.
-    let user = unsafe { pg_sys::GetSessionUserId() };
     // For a superuser's session the peers, too, wait for the end of the transaction.
     let is_as_at_commit = rights::User::current().security_context() == 0;
-    if earlier.is_empty() && is_statement && is_as_at_commit && !rights::is_superuser(user) {
+    if earlier.is_empty() && is_statement && is_as_at_commit && !rights::is_superusers_session() {
         return xact::fire_deferred();
     }
     if LEFT_IN.replace(xact::full_xid()) == xact::full_xid() {

@@ -12,8 +12,8 @@
 //!   have this as well. Not so what every node executes by itself, such as `multimaster.remote_functions`,
 //!   which may do all that.
 
-use crate::pg::compat;
 use crate::pg::parse::{elements, tag};
+use crate::pg::{compat, rights};
 use mtm_logrep::ddl::Statement;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 
@@ -122,10 +122,7 @@ unsafe fn sets_role(options: *mut pg_sys::List) -> bool {
 /// # Safety
 /// Inside a transaction and [`super::context::within`], outside of any query.
 pub(super) unsafe fn finish(s: &Statement) {
-    // SAFETY: reads a variable of the session.
-    let session = unsafe { pg_sys::GetSessionUserId() };
-    // SAFETY: a catalog look-up inside a transaction.
-    if unsafe { pg_sys::superuser_arg(session) } {
+    if rights::is_superusers_session() {
         return;
     }
     let (mut user, mut context) = (pg_sys::InvalidOid, 0);

@@ -18,6 +18,12 @@ pub fn is_superuser(role: Oid) -> bool {
     unsafe { pg_sys::superuser_arg(role) }
 }
 
+/// Whether the session is a superuser's, and has set no lesser role.
+pub fn is_superusers_session() -> bool {
+    // SAFETY: reads a variable of the session.
+    is_superuser(unsafe { pg_sys::GetSessionUserId() }) && is_superuser(outer_role())
+}
+
 /// The role's name.
 pub fn name_of(role: Oid) -> String {
     // SAFETY: a catalog look-up inside a transaction: null, or a copy.

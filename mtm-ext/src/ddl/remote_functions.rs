@@ -9,7 +9,7 @@
 use super::statement_stack::{self, Running};
 use super::{
     adjustments, capture, captured, context, deferred_triggers, emit, mark_replicable,
-    side_effects, touched_relations,
+    side_effects, temporary_dependencies, touched_relations,
 };
 use crate::guc;
 use crate::pg::compat;
@@ -433,6 +433,10 @@ impl Argument {
                 return [b"NULL::", &name[..]].concat();
             }
             let text = crate::rows::text(self.of, self.value).to_bytes();
+            let mut named = crate::rows::named_objects(self.of, text).into_iter();
+            if named.any(|(class, object)| temporary_dependencies::is_temporary(class, object)) {
+                refuse("An argument names a temporary object, which other nodes do not have.");
+            }
             [&literal(text)[..], b"::", &name[..]].concat()
         }
     }

@@ -53,7 +53,7 @@ pub use encode::{Encoded, MOVED, RowEncoder, Unshippable};
 pub use error::{Suspicious, digest_of_row, failed_row, failing_table, leave_row, row_with_digest};
 pub use keyless_notice::init;
 pub use object_names::names_objects;
-pub(crate) use object_names::{types_of_rows, types_within};
+pub(crate) use object_names::{named_objects, types_of_rows, types_within};
 pub use replica_identity::{
     ensure_replica_identity, given_identities, restore_identities, user_chooses,
 };

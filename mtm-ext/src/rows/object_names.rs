@@ -8,6 +8,7 @@
 //! What others have committed comes even if the object is gone here. Where it was dropped after the row had come, the
 //! value is a number that means nothing any more, and so it is here.
 
+use core::cell::RefCell;
 use core::ffi::{CStr, c_char};
 use std::collections::HashMap;
 
@@ -52,6 +53,30 @@ pub(crate) fn types_within(outer: Oid) -> Vec<Oid> {
         };
         nested_types::within(outer, columns)
     }
+}
+
+/// The relations, types, functions and operators that the text of a value names for this session, each with its catalog.
+///
+/// # Safety
+/// Inside a transaction; the type's own function has written the text.
+pub(crate) unsafe fn named_objects(of: Oid, text: &[u8]) -> Vec<(Oid, Oid)> {
+    let all = RefCell::new(Vec::new());
+    let note = |kind, name: &CStr| {
+        let class = match kind {
+            pg_sys::REGCLASSOID => pg_sys::RelationRelationId,
+            pg_sys::REGTYPEOID => pg_sys::TypeRelationId,
+            pg_sys::REGPROCOID | pg_sys::REGPROCEDUREOID => pg_sys::ProcedureRelationId,
+            pg_sys::REGOPEROID | pg_sys::REGOPERATOROID => pg_sys::OperatorRelationId,
+            _ => return Datum::from(0),
+        };
+        // SAFETY: the caller's promise; one of the server's types for names.
+        let found = unsafe { existing(kind, name) };
+        all.borrow_mut().push((class, Oid::from(found.value() as u32)));
+        found
+    };
+    // SAFETY: the caller's promise.
+    unsafe { Named::of(of).map(|named| named.exchange(of, text, &note)) };
+    all.into_inner()
 }
 
 /// Where the values of a type have such names.
@@ -128,33 +153,43 @@ impl Named {
     /// # Safety
     /// Inside a transaction; the text is what another node has written, and has no zero byte.
     pub(super) unsafe fn with_numbers(&self, text: &[u8], committed: bool) -> Vec<u8> {
+        let look_up = if committed { number } else { existing };
         // SAFETY: the caller's promise.
-        unsafe { self.exchange(self.of, text, committed) }
+        unsafe {
+            let find =
+                |kind, name: &CStr| rights::acting_as(User::server(), || look_up(kind, name));
+            self.exchange(self.of, text, &find)
+        }
     }
 
     /// # Safety
     /// As [`Self::with_numbers`].
-    unsafe fn exchange(&self, typid: Oid, text: &[u8], committed: bool) -> Vec<u8> {
+    unsafe fn exchange(
+        &self,
+        typid: Oid,
+        text: &[u8],
+        find: &dyn Fn(Oid, &CStr) -> Datum,
+    ) -> Vec<u8> {
         // SAFETY: the caller's promise.
         unsafe {
             match &self.forms[&typid] {
                 None => text.to_vec(),
                 Some(Form::Name(kind)) => {
-                    let look_up = if committed { number } else { existing };
-                    let found = rights::acting_as(User::server(), || look_up(*kind, &c_text(text)));
-                    (found.value() as u32).to_string().into_bytes()
+                    (find(*kind, &c_text(text)).value() as u32).to_string().into_bytes()
                 }
                 Some(Form::Elements(element)) => {
-                    each_element(text, |text| self.exchange(*element, text, committed))
+                    each_element(text, |text| self.exchange(*element, text, find))
                 }
                 Some(Form::Fields(types)) => {
                     let Some(fields) = fields(text).filter(|all| all.len() == types.len()) else {
                         // The type's own function says what is wrong with it.
                         return text.to_vec();
                     };
-                    record(fields.into_iter().zip(types).map(|(field, typid)| {
-                        field.map(|text| self.exchange(*typid, &text, committed))
-                    }))
+                    record(
+                        fields.into_iter().zip(types).map(|(field, typid)| {
+                            field.map(|text| self.exchange(*typid, &text, find))
+                        }),
+                    )
                 }
             }
         }

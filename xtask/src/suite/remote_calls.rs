@@ -9,6 +9,8 @@ use anyhow::{Result, ensure};
 
 checks!("remote_calls":
     the_role_that_was_set_stays,
+    deferred_triggers_have_that_role,
+    no_argument_names_what_is_temporary,
     read_only_everywhere,
     custom_settings_pass_a_definer,
     no_index_seeds_their_numbers,
@@ -51,6 +53,41 @@ fn the_role_that_was_set_stays(a: &Arena) -> Result<()> {
         "SELECT relowner::regrole FROM pg_class WHERE oid = 'rc_pool.own'::regclass",
         "rc_pool",
     )
+}
+
+/// As a tool for migrations, which logs in as a superuser.
+fn deferred_triggers_have_that_role(a: &Arena) -> Result<()> {
+    caller(a, "rc_defers", "INSERT INTO t VALUES (1)")?.run(
+        "CREATE TABLE t(id int PRIMARY KEY);
+         CREATE FUNCTION late() RETURNS trigger LANGUAGE plpgsql
+           AS 'BEGIN INSERT INTO rc_defers.notes VALUES (current_user); RETURN NULL; END';
+         CREATE CONSTRAINT TRIGGER late AFTER INSERT ON t INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION late()",
+    )?;
+    let tool = a.on(1)?;
+    tool.run("SET multimaster.remote_functions = 'rc_defers.f'; SET search_path = rc_defers; SET ROLE rc_defers")?;
+    tool.run("SELECT f()")?;
+    a.expect("SELECT note FROM rc_defers.notes", "rc_defers")
+}
+
+/// On other nodes the name would be the permanent table's.
+fn no_argument_names_what_is_temporary(a: &Arena) -> Result<()> {
+    let session = caller(a, "rc_names", "NULL")?;
+    session.run("CREATE TABLE t(id int PRIMARY KEY); CREATE TYPE box_of AS (n int, r regclass)")?;
+    let values =
+        [("regclass", "t"), ("regtype", "t[]"), ("regclass[]", "{notes,t}"), ("box_of", "(1,t)")];
+    for (of, value) in values {
+        session.run(&format!(
+            "CREATE FUNCTION f({of}) RETURNS void LANGUAGE sql AS 'INSERT INTO notes VALUES ($1::text)'"
+        ))?;
+        let call = format!("SELECT f('{value}'::{of})");
+        session.run("CREATE TEMP TABLE t()")?;
+        let error = session.refused(&call)?;
+        ensure!(error.state == "0A000", "{of}: {error}");
+        session.run("ALTER TABLE pg_temp.t RENAME TO aside")?;
+        session.run(&call)?;
+        session.run("DROP TABLE aside")?;
+    }
+    a.expect("SELECT count(*) FROM rc_names.notes", "4")
 }
 
 fn read_only_everywhere(a: &Arena) -> Result<()> {

@@ -5,8 +5,9 @@
 
 use super::applying::{self, Execution};
 use super::retry_without_functions::{Kind, kind};
-use super::{skip_statement, watched};
+use super::{describe, skip_statement, watched};
 use crate::pg::compat::server::{PLPGSQL_USE_COUNT, PLPGSQL_XMIN};
+use crate::pg::parse::bytes;
 use crate::pg::{catalog, rights, spi, xact};
 use crate::report;
 use crate::rows::{found_functions, function_rights, shared_caches};
@@ -234,6 +235,7 @@ pub(super) fn called(function: Oid) {
     }
     if Caller::current().is_some() {
         refuse_validator(function);
+        refuse_lasting_connection(function);
     }
     if function.to_u32() >= pg_sys::FirstNormalObjectId
         && xact::is_applying()
@@ -248,7 +250,7 @@ pub(super) fn called(function: Oid) {
 /// Whether it is our own that follows most ADD COLUMN. It leaves nothing, and only superusers write functions in C.
 fn sets_missing_value(function: Oid) -> bool {
     // SAFETY: a cache look-up inside a transaction; NULL or a copy.
-    let name = unsafe { crate::pg::parse::bytes(pg_sys::get_func_name(function)) };
+    let name = unsafe { bytes(pg_sys::get_func_name(function)) };
     name == b"set_missing_value" && kind(function) == Kind::Server
 }
 
@@ -287,6 +289,27 @@ fn refuse_validator(function: Oid) {
             "cannot call the validator of a language for another node",
             "This process serves other roles, too.",
             "",
+        );
+    }
+}
+
+/// A connection of dblink would be there for the next role, with the rights of whoever has opened it. After a statement's
+/// functions the process ends.
+fn refuse_lasting_connection(function: Oid) {
+    let connects = || {
+        let is_it = |source: pg_sys::Datum| {
+            // SAFETY: that column is a text; the result is a copy.
+            unsafe { bytes(pg_sys::text_to_cstring(source.cast_mut_ptr())) == b"dblink_connect" }
+        };
+        let source = |_| pg_sys::Anum_pg_proc_prosrc as i16;
+        describe::read(pg_sys::ProcedureRelationId, function, source, is_it) == Some(true)
+    };
+    if !applying::running() && kind(function) == Kind::Server && connects() {
+        report::error(
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            "cannot keep a connection of dblink open for another node",
+            "This process serves other roles, too.",
+            "Give the connection string to dblink() or dblink_exec() itself.",
         );
     }
 }

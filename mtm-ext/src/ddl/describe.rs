@@ -180,7 +180,7 @@ pub(super) fn rights(class: Oid, oid: Oid) -> Option<Vec<Vec<u8>>> {
 }
 
 /// What `look` says of a value in an object's row. `column` is asked only about catalogs that the server describes.
-fn read<R>(
+pub(super) fn read<R>(
     class: Oid,
     oid: Oid,
     column: impl FnOnce(Oid) -> i16,

@@ -6,13 +6,14 @@ use pgrx::pg_sys;
 
 use super::domains::{Domains, Unchecked};
 use super::invalidation::Stamp;
+use super::object_names::types_within;
 use super::open_table::node;
 use super::send_plan::function_info;
 use crate::pg::parse::c_text;
-use crate::pg::{compat, rights};
+use crate::pg::{catalog, compat, rights};
 
 /// Stores rows that `record_out` has written, in UTF-8. No trigger runs, as none does when a table is rewritten.
-/// Nor are they checked or their columns generated, unless the table [`is_altered`]. Functions have the rights of its
+/// Nor are they checked or their columns generated, unless the table [`has_new_rules`]. Functions have the rights of its
 /// owner, and what these write themselves is written like anything else of his.
 pub fn store(table: pg_sys::Oid, rows: &[Vec<u8>]) {
     // SAFETY: inside a transaction. As the server's own apply worker inserts rows; what is opened here is closed
@@ -56,10 +57,7 @@ unsafe fn insert(
         pg_sys::getTypeInputInfo((*(*rel).rd_rel).reltype, &raw mut function, &raw mut io);
         let mut input = function_info(function, (*estate).es_query_cxt);
         let per_row = (*pg_sys::MakePerTupleExprContext(estate)).ecxt_per_tuple_memory;
-        let (checks, mut domains) = (is_altered((*rel).rd_id), Domains::default());
-        if !checks {
-            domains.add((*(*rel).rd_rel).reltype, &mut Stamp::begin(pg_sys::InvalidOid));
-        }
+        let (checks, domains) = (has_new_rules((*rel).rd_id), old_domains(rel));
         for row in rows {
             pgrx::check_for_interrupts!();
             pg_sys::MemoryContextReset(per_row);
@@ -68,7 +66,7 @@ unsafe fn insert(
             let encoding = pg_sys::pg_enc::PG_UTF8 as i32;
             let text = pg_sys::pg_any_to_server(text.as_ptr(), row.len() as i32, encoding);
             let value = {
-                let _unchecked = Unchecked::begin(&domains.found);
+                let _unchecked = Unchecked::begin(&domains);
                 pg_sys::InputFunctionCall(&raw mut input, text, io, -1)
             };
             let header = value.cast_mut_ptr::<pg_sys::HeapTupleHeaderData>();
@@ -92,16 +90,53 @@ unsafe fn insert(
     }
 }
 
-/// Whether this transaction has changed the table: then other nodes' rows were written for another definition.
+/// Whether this transaction has changed what the table's rows must be like: those of other nodes were written before.
+fn has_new_rules(table: pg_sys::Oid) -> bool {
+    /// `pg_constraint`, `pg_attrdef` and `pg_inherits`, each with its index by table and the column for that.
+    const RULES: [(u32, u32, i16); 3] =
+        [(2606, 2665, compat::server::CONRELID), (2604, 2656, 2), (2611, 2680, 1)];
+    // SAFETY: inside a transaction; only the header of each row is read.
+    let is_written = |(rules, index, column): (u32, u32, i16)| unsafe {
+        catalog::scan(rules.into(), Some(index.into()), [(column, table)], null_mut(), |row| {
+            catalog::is_written_now(row)
+        })
+    };
+    RULES.into_iter().any(is_written)
+        || columns(table, null_mut()) != catalog::as_committed(|before| columns(table, before))
+}
+
+/// The domains within a table, but for those to which this transaction has converted a column. They may be another role's,
+/// whose checks no statement has asked for.
 ///
 /// # Safety
 /// The table is open.
-unsafe fn is_altered(table: pg_sys::Oid) -> bool {
-    // SAFETY: an open table has its row in `pg_class`, which is released here.
-    unsafe {
-        let row = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, table.into());
-        let is_altered = crate::pg::catalog::is_written_now(row);
-        pg_sys::ReleaseSysCache(row);
-        is_altered
+unsafe fn old_domains(rel: pg_sys::Relation) -> Vec<pg_sys::Oid> {
+    let mut domains = Domains::default();
+    // SAFETY: the caller's promise.
+    let table = unsafe {
+        domains.add((*(*rel).rd_rel).reltype, &mut Stamp::begin(pg_sys::InvalidOid));
+        (*rel).rd_id
+    };
+    let before = catalog::as_committed(|before| columns(table, before));
+    for ((now, _), (was, _)) in columns(table, null_mut()).into_iter().zip(before) {
+        if now != was {
+            let converted = types_within(now);
+            domains.found.retain(|domain| !converted.contains(domain));
+        }
     }
+    domains.found
+}
+
+/// The type of each column, and whether it is NOT NULL.
+fn columns(table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Vec<(pg_sys::Oid, bool)> {
+    let (mut all, index) = (Vec::new(), pg_sys::AttributeRelidNumIndexId.into());
+    // SAFETY: inside a transaction; a row of that catalog has this layout.
+    unsafe {
+        catalog::scan(pg_sys::AttributeRelationId, Some(index), [(1, table)], snapshot, |row| {
+            let column = pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_attribute>();
+            all.push(((*column).atttypid, (*column).attnotnull));
+            false
+        });
+    }
+    all
 }

@@ -28,6 +28,10 @@ checks!("owners":
     expressions_that_differ_between_nodes,
     no_answer_is_falsified,
     made_up_duplicates,
+    casts_that_are_newer_than_an_index,
+    no_connection_is_left_open,
+    domains_of_gathered_rows,
+    path_for_gathered_rows,
 );
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -478,4 +482,100 @@ fn made_up_duplicates(a: &Arena) -> Result<()> {
     ))?;
     three_refuses_and_stays(a, &session, &["INSERT INTO t VALUES (2)".to_owned()])?;
     Ok(session.run("DROP TABLE t").map(drop)?)
+}
+
+/// The expression is asked as a text, which would find the cast. That would run as the table's owner.
+fn casts_that_are_newer_than_an_index(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "own_caster")?;
+    session.run("CREATE DOMAIN tag AS text")?;
+    a.run(
+        1,
+        "CREATE TABLE own_tags(id int PRIMARY KEY, tags own_caster.tag[]);
+         CREATE UNIQUE INDEX ON own_tags((tags::text[]))",
+    )?;
+    session.run(
+        "CREATE FUNCTION texts(tag[]) RETURNS text[] LANGUAGE plpgsql
+           AS $$ BEGIN RAISE LOG 'own: a cast runs as %', current_user; RETURN '{}'; END $$;
+         CREATE CAST (tag[] AS text[]) WITH FUNCTION texts(tag[])",
+    )?;
+    admin(a, 3)?.run("INSERT INTO own_tags VALUES (1, '{a}')")?;
+    let since = logs(&a.cluster.nodes)?;
+    three_refuses_and_stays(a, &a.on(1)?, &["INSERT INTO own_tags VALUES (2, '{a}')".to_owned()])?;
+    a.run(1, "DROP TABLE own_tags")?;
+    ran_as_owner(&a.cluster.nodes, &since, &[])
+}
+
+/// The functions of the next table's owner could use it.
+fn no_connection_is_left_open(a: &Arena) -> Result<()> {
+    let to = a.cluster.node(1)?.conninfo();
+    a.run(
+        1,
+        &format!(
+            "CREATE SCHEMA own_links; CREATE EXTENSION IF NOT EXISTS dblink;
+             CREATE FUNCTION own_links.asks(keeps bool) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = public
+             AS $f$ BEGIN
+               IF keeps THEN PERFORM dblink_connect($${to}$$); END IF;
+               RETURN n FROM dblink($${to}$$, 'SELECT 1') AS t(n int); END $f$;
+             CREATE TABLE own_links.t(keeps bool PRIMARY KEY); CREATE INDEX ON own_links.t(own_links.asks(keeps))"
+        ),
+    )?;
+    a.run(1, "INSERT INTO own_links.t VALUES (false)")?;
+    let error = a.on(1)?.refused("INSERT INTO own_links.t VALUES (true)")?;
+    ensure!(error.state == "42501" && error.to_string().contains("dblink"), "{error}");
+    a.run(1, "DROP SCHEMA own_links CASCADE; DROP EXTENSION dblink").map(drop)
+}
+
+/// One server checks nothing for SET LOGGED, and before it only what was changed.
+fn domains_of_gathered_rows(a: &Arena) -> Result<()> {
+    let session = owner(a, "own_checker")?;
+    session.run(
+        "CREATE FUNCTION his() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+           IF current_user <> 'own_checker' THEN RAISE 'runs as %', current_user; END IF; RETURN true; END $$;
+         CREATE DOMAIN checked AS int CHECK (his()); CREATE DOMAIN small AS int CHECK (VALUE < 5)",
+    )?;
+    for (change, state) in [
+        ("SET (fillfactor = 50)", None),
+        ("ADD CHECK (n > 0)", None),
+        ("ALTER n TYPE bigint", None),
+        ("ADD CHECK (n < 5)", Some("23514")),
+        ("ALTER n TYPE own_checker.small", Some("23514")),
+        ("ALTER empty SET NOT NULL", Some("23502")),
+    ] {
+        a.run(
+            1,
+            "CREATE UNLOGGED TABLE own_gathered(v own_checker.checked, n int, empty int);
+             GRANT INSERT ON own_gathered TO own_checker",
+        )?;
+        session.run("INSERT INTO public.own_gathered VALUES (1, 7)")?;
+        let both =
+            format!("ALTER TABLE own_gathered {change}; ALTER TABLE own_gathered SET LOGGED");
+        let error = a.on(2)?.run(&both).err();
+        ensure!(error.as_ref().map(|error| &error.state[..]) == state, "{change}: {error:?}");
+        if error.is_none() {
+            a.expect("SELECT v, n FROM own_gathered", "1,7")?;
+        }
+        a.run(1, "DROP TABLE own_gathered")?;
+    }
+    Ok(())
+}
+
+/// From 17 on a server builds indexes with a path of its own. Rows of other nodes get the same as those of this one.
+fn path_for_gathered_rows(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE FUNCTION own_path(int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+           AS $$ BEGIN RAISE LOG 'own path is %', current_setting('search_path'); RETURN $1; END $$;
+         CREATE UNLOGGED TABLE own_pathed(id int PRIMARY KEY); CREATE INDEX ON own_pathed(own_path(id));
+         INSERT INTO own_pathed VALUES (1)",
+    )?;
+    let since = logs(&a.cluster.nodes)?;
+    a.run(2, "ALTER TABLE own_pathed SET LOGGED")?;
+    let log = logged(&a.cluster.nodes, &since)?.remove(1);
+    let paths: Vec<_> =
+        log.lines().filter_map(|line| Some(line.split_once("own path is ")?.1)).collect();
+    ensure!(paths.len() > 1 && paths.iter().all(|path| *path == paths[0]), "{paths:?}");
+    a.run(1, "DROP TABLE own_pathed").map(drop)
 }

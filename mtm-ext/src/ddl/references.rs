@@ -11,6 +11,20 @@ fn name(class: Oid, oid: Oid) -> Vec<u8> {
     found.flatten().map_or_else(|| b"-".to_vec(), |one| one.name)
 }
 
+/// What the description of an object names without a dependency, but for the server's own objects.
+pub(super) fn unrecorded((class, oid): (Oid, Oid)) -> Vec<(Oid, Oid)> {
+    let mut all = match class {
+        pg_sys::ProcedureRelationId => used_by_aggregate(oid),
+        // SAFETY: cache look-ups; 0 if there is none.
+        pg_sys::OperatorRelationId => unsafe {
+            vec![(class, pg_sys::get_commutator(oid)), (class, pg_sys::get_negator(oid))]
+        },
+        _ => Vec::new(),
+    };
+    all.retain(|(_, oid)| oid.to_u32() >= pg_sys::FirstNormalObjectId);
+    all
+}
+
 /// The commutator and the negator of an operator, and theirs: the server links these back, unless they have one.
 pub(super) fn partners(operator: Oid) -> Vec<Vec<u8>> {
     let both = |what: &[u8], of: unsafe fn(Oid) -> Oid| {
@@ -23,7 +37,7 @@ pub(super) fn partners(operator: Oid) -> Vec<Vec<u8>> {
 }
 
 /// The functions of an aggregate in their order, and the types of its states. Nothing for other functions.
-pub(super) fn used_by_aggregate(function: Oid) -> Vec<(Oid, Oid)> {
+fn used_by_aggregate(function: Oid) -> Vec<(Oid, Oid)> {
     /// `pg_aggregate`, its index and its columns.
     const AGGREGATES: (u32, u32) = (2600, 2650);
     const FUNCTIONS: std::ops::RangeInclusive<i16> = 4..=11;

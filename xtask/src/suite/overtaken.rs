@@ -18,6 +18,9 @@ checks!("overtaken":
     with_nothing_to_do,
     while_it_grants_on_columns,
     by_other_fields_and_states,
+    by_another_type_of_a_field,
+    by_another_partner_of_its_operator,
+    no_new_column_waits_for_a_drop,
     by_what_does_not_concern_it,
     by_a_change_that_is_drawn,
 );
@@ -121,6 +124,37 @@ fn by_other_names_of_what_it_needs(a: &Arena) -> Result<()> {
             ),
         ],
     )
+}
+
+fn by_another_type_of_a_field(a: &Arena) -> Result<()> {
+    let constant = "CREATE FUNCTION f() RETURNS c RETURN '(1,2)'::c";
+    all(
+        a,
+        &[
+            (
+                "CREATE TYPE c AS (a int, b int)",
+                constant,
+                "ALTER TYPE c ALTER ATTRIBUTE a TYPE real",
+            ),
+            ("CREATE TABLE c (a int, b int)", constant, "ALTER TABLE c ALTER a TYPE real"),
+        ],
+    )
+}
+
+fn by_another_partner_of_its_operator(a: &Arena) -> Result<()> {
+    let partner = "CREATE SCHEMA sr_other; CREATE OPERATOR sr_other.=== (LEFTARG = int, RIGHTARG = int, FUNCTION = int4eq)";
+    let operator = "CREATE OPERATOR !== (LEFTARG = int, RIGHTARG = int, FUNCTION = int4ne, NEGATOR = OPERATOR(sr_other.===))";
+    all(a, &[(partner, operator, &format!("ALTER SCHEMA sr_other RENAME TO sr_third; {partner}"))])
+}
+
+/// The function is called after the table, not after its columns.
+fn no_new_column_waits_for_a_drop(a: &Arena) -> Result<()> {
+    let first =
+        begin(a, "CREATE TABLE t (a int PRIMARY KEY); CREATE FUNCTION f(t) RETURNS int RETURN 1")?;
+    first.run("DROP FUNCTION f(t)")?;
+    a.on(1)?.run("SET lock_timeout = '5s'; ALTER TABLE sr.t ADD b int")?;
+    first.run("COMMIT")?;
+    reset(a)
 }
 
 /// It has written no row, and would undo the second on the peers.

@@ -7,6 +7,7 @@ use crate::ddl::references;
 use crate::ddl::temporary_dependencies as dependencies;
 use crate::pg::parse::bytes;
 use crate::pg::{catalog, lockwait};
+use crate::rows;
 use pgrx::pg_sys::{self, Oid};
 use std::collections::{BTreeSet, HashSet};
 
@@ -46,8 +47,6 @@ fn lock_existence((class, object): Object) {
 struct Version {
     /// With the schema.
     name: (Option<Oid>, Option<Vec<u8>>),
-    /// How many columns a relation has ever had. Constants of its type name them by their places.
-    columns: Option<usize>,
     owner: Option<Oid>,
     is_ours: bool,
 }
@@ -64,9 +63,6 @@ fn version((class, oid): Object, snapshot: pg_sys::Snapshot) -> Option<Version> 
             let schema = row.get(pg_sys::get_object_attnum_namespace(class)).map(as_oid);
             Some(Version {
                 name: (schema, name.map(|name| bytes(name.cast_mut_ptr()))),
-                columns: (class == pg_sys::RelationRelationId).then(|| {
-                    row.get(pg_sys::Anum_pg_class_relnatts as i16).map_or(0, pg_sys::Datum::value)
-                }),
                 owner: row.get(pg_sys::get_object_attnum_owner(class)).map(as_oid),
                 is_ours: row.is_written_now(),
             })
@@ -98,7 +94,7 @@ pub(in crate::ddl) fn lock_altered(objects: impl Iterator<Item = Object>) {
     });
     for (object, before) in &objects {
         let now = version(*object, core::ptr::null_mut()).unwrap_or_default();
-        if now.is_ours && (now.name != before.name || now.columns != before.columns) {
+        if now.is_ours && now.name != before.name {
             lock_renamed(*object);
         }
         if !now.is_ours {
@@ -135,22 +131,40 @@ fn committed_owner(object: Object) -> Option<Object> {
 /// On the origin, before these objects are described: what they need keeps its name.
 pub(in crate::ddl) fn lock_needed_names(objects: impl Iterator<Item = Object>) {
     let objects: Vec<Object> = objects.collect();
-    let mut all = Vec::new();
+    let (mut all, mut new) = (Vec::new(), Vec::new());
     for &object in &objects {
-        all.extend(needed(object));
+        let its = needed(object);
+        if its.iter().any(|(class, _)| *class == pg_sys::TypeRelationId) {
+            new.extend(dependencies::newly_needed(object));
+        }
+        all.extend(its);
+        all.extend(references::unrecorded(object));
         if object.0 == pg_sys::RelationRelationId {
             let defaults = dependencies::parts(object)
                 .into_iter()
                 .filter(|(class, _)| class.to_u32() == DEFAULTS);
-            all.extend(defaults.flat_map(dependencies::newly_needed));
-        } else if object.0 == pg_sys::ProcedureRelationId {
-            let used = references::used_by_aggregate(object.1).into_iter();
-            all.extend(used.filter(|(_, oid)| oid.to_u32() >= pg_sys::FirstNormalObjectId));
+            new.extend(defaults.flat_map(dependencies::newly_needed));
         } else if object.0 == pg_sys::ExtensionRelationId {
-            all.extend(dependencies::newly_needed_by_parts(object));
+            new.extend(dependencies::newly_needed_by_parts(object));
         }
     }
+    lock_fields(&new);
+    all.extend(new);
     lock_names(all, objects.into_iter().collect());
+}
+
+/// Of the types among these objects: the text of a constant says neither what its fields are called, nor their types. Who
+/// changes one locks the relation that has it.
+fn lock_fields(objects: &[Object]) {
+    let types = objects.iter().filter(|(class, _)| *class == pg_sys::TypeRelationId);
+    let types: BTreeSet<u32> = types.map(|(_, oid)| oid.to_u32()).collect();
+    for within in types.into_iter().flat_map(|one| rows::types_within(one.into())) {
+        // SAFETY: a cache look-up; 0 for a type without fields.
+        let relation = unsafe { pg_sys::get_typ_typrelid(within) };
+        if relation != pg_sys::InvalidOid {
+            lock_existence((pg_sys::RelationRelationId, relation));
+        }
+    }
 }
 
 /// Before an object goes or moves: keeps the names of what it may be called after, as a function is after types and a rule

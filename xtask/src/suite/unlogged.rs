@@ -25,6 +25,7 @@ checks!("unlogged":
     no_view_is_read_in_its_place,
     rows_are_taken_as_they_are,
     shares_outlast_a_crash,
+    new_constraints_hold_for_rows_of_all_nodes,
 );
 
 /// There SET UNLOGGED left all rows on all nodes.
@@ -324,4 +325,36 @@ fn shares_outlast_a_crash(a: &Arena) -> Result<()> {
     let drawn = a.ask(2, "SELECT nextval('u_numbers')")?;
     ensure!(drawn == first && drawn != "1", "{drawn} after the crash, {first} before");
     a.run(1, "DROP SEQUENCE u_numbers").map(drop)
+}
+
+/// The node where the statement is given has none of these rows.
+fn new_constraints_hold_for_rows_of_all_nodes(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE u_parents(id int PRIMARY KEY); INSERT INTO u_parents VALUES (1)")?;
+    for made in [
+        "CREATE UNLOGGED TABLE u_own(n int)",
+        "CREATE TABLE u_own(n int); SELECT mtm.make_table_local('u_own')",
+        "CREATE TABLE u_own(n int) PARTITION BY LIST (n); CREATE UNLOGGED TABLE u_part PARTITION OF u_own DEFAULT",
+    ] {
+        a.run(1, made)?;
+        let mut changes =
+            vec![("ADD CHECK (n < 5)", "23514"), ("ADD m int DEFAULT 5 CHECK (n < m)", "23514")];
+        if !made.contains("PARTITION") {
+            changes.push(("ADD FOREIGN KEY (n) REFERENCES u_parents", "23503"));
+            changes.push((
+                "ADD CONSTRAINT k FOREIGN KEY (n) REFERENCES u_parents NOT VALID; ALTER TABLE u_own VALIDATE CONSTRAINT k",
+                "23503",
+            ));
+        }
+        a.run(2, "INSERT INTO u_own VALUES (1), (7)")?;
+        for (change, state) in &changes {
+            let error = a.on(1)?.refused(&format!("ALTER TABLE u_own {change}"))?;
+            ensure!(error.state == *state, "{made}, {change}: {error}");
+        }
+        a.run(2, "DELETE FROM u_own WHERE n = 7")?;
+        for (change, _) in changes {
+            a.run(1, &format!("ALTER TABLE u_own {change}"))?;
+        }
+        a.run(1, "DROP TABLE u_own")?;
+    }
+    Ok(())
 }

@@ -9,6 +9,7 @@ use crate::pg::parse::{tag, written_relations};
 use crate::pg::{rights, xact};
 use crate::report;
 use crate::transaction::writes_past_cluster::leads_to_replicated_rows;
+use mtm_node::protocol::Protocol;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 use std::cell::{Cell, RefCell};
@@ -38,9 +39,8 @@ pub(super) fn call_ends(is_statement: bool) {
     if left.is_empty() {
         return;
     }
-    // For a superuser's session the peers, too, wait for the end of the transaction.
     let is_as_at_commit = rights::User::current().security_context() == 0;
-    if earlier.is_empty() && is_statement && is_as_at_commit && !rights::is_superusers_session() {
+    if earlier.is_empty() && is_statement && is_as_at_commit && fire_early() {
         return xact::fire_deferred();
     }
     if LEFT_IN.replace(xact::full_xid()) == xact::full_xid() {
@@ -49,6 +49,16 @@ pub(super) fn call_ends(is_statement: bool) {
     left.sort_unstable_by_key(|table| table.to_u32());
     left.dedup();
     LEFT.set(left);
+}
+
+/// Whether peers fire what a call has deferred at its end, while they have its role. For a superuser's session that is needed
+/// only if it has set a lesser one, which they are told from the third protocol on, and a user's trigger waits.
+pub(super) fn fire_early() -> bool {
+    // SAFETY: reads a variable of the session.
+    !rights::is_superuser(unsafe { pg_sys::GetSessionUserId() })
+        || !rights::is_superuser(rights::outer_role())
+            && (xact::is_applying() || crate::pg::session::writes(Protocol::THIRD))
+            && with_events().into_iter().any(has_deferrable)
 }
 
 /// Whether [`check_query`] has anything to look for. Asked before every query.

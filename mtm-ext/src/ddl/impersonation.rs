@@ -12,8 +12,8 @@
 //!   have this as well. Not so what every node executes by itself, such as `multimaster.remote_functions`,
 //!   which may do all that.
 
+use crate::pg::compat;
 use crate::pg::parse::{elements, tag};
-use crate::pg::{compat, rights};
 use mtm_logrep::ddl::Statement;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 
@@ -117,12 +117,12 @@ unsafe fn sets_role(options: *mut pg_sys::List) -> bool {
 }
 
 /// Runs what a statement that every node executes by itself has left for the end of the transaction: now,
-/// while this process is its user's. Nothing of a superuser's session is worth that.
+/// while this process is its user's.
 ///
 /// # Safety
 /// Inside a transaction and [`super::context::within`], outside of any query.
 pub(super) unsafe fn finish(s: &Statement) {
-    if rights::is_superusers_session() {
+    if !super::deferred_triggers::fire_early() {
         return;
     }
     let (mut user, mut context) = (pg_sys::InvalidOid, 0);

@@ -252,7 +252,7 @@ pub fn duplicate(table: u32, detail: &str) -> Option<Suspicious> {
 /// For the table and the detail of an error: the table's name, the key's value as the detail has
 /// it, what stands before the value, and whether it has expressions. An index on `(b)` is not the one on `(a)`
 /// whose value happens to say `(b)=(`: the first place counts. Not one that calls functions or operators of
-/// users, or has values of their types: the question is to run nothing of theirs. Nor one that computes from a column
+/// users, or has values of their types: the question is to run nothing of theirs. Nor one that computes with a value
 /// for whose type a user can make a cast, which the text would find when it is read again.
 ///
 /// Another table may have the name by the time of the question. So expressions are computed only for the same owner, and
@@ -271,7 +271,7 @@ const UNIQUE_KEY: &str = "SELECT i.indrelid::pg_catalog.regclass::text, \
             FROM pg_catalog.generate_series(1, i.indnkeyatts::int) k) d) k \
     WHERE i.indrelid = $1::text::pg_catalog.oid AND i.indisunique \
         AND pg_catalog.concat(i.indexprs) !~ 'FIELDSELECT' \
-        AND NOT EXISTS (SELECT FROM pg_catalog.regexp_matches(pg_catalog.concat(i.indexprs), ':vartype ([0-9]+)', 'g') m \
+        AND NOT EXISTS (SELECT FROM pg_catalog.regexp_matches(pg_catalog.concat(i.indexprs), 'type(?:id)? ([0-9]+)', 'g') m \
             JOIN pg_catalog.pg_type t ON t.oid = m[1]::pg_catalog.oid WHERE t.oid >= '16384' \
             AND NOT (t.typtype = 'd' AND t.typbasetype < '16384' OR t.typtype = 'b' AND t.typelem = '0')) \
         AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d \

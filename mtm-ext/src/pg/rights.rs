@@ -18,12 +18,6 @@ pub fn is_superuser(role: Oid) -> bool {
     unsafe { pg_sys::superuser_arg(role) }
 }
 
-/// Whether the session is a superuser's, and has set no lesser role.
-pub fn is_superusers_session() -> bool {
-    // SAFETY: reads a variable of the session.
-    is_superuser(unsafe { pg_sys::GetSessionUserId() }) && is_superuser(outer_role())
-}
-
 /// The role's name.
 pub fn name_of(role: Oid) -> String {
     // SAFETY: a catalog look-up inside a transaction: null, or a copy.
@@ -191,7 +185,7 @@ pub fn acting_as<R>(user: User, work: impl FnOnce() -> R) -> R {
     work()
 }
 
-/// Runs `work` as the owner of a table, as the server builds its indexes. What his functions set is taken back.
+/// Runs `work` as the owner of a table. What his functions set is taken back.
 ///
 /// # Safety
 /// Inside a transaction; the table is open.
@@ -199,10 +193,23 @@ pub unsafe fn as_owner<R>(table: pg_sys::Relation, work: impl FnOnce() -> R) -> 
     // SAFETY: the caller's promise; the level is ended here, or by the abort of the transaction.
     unsafe {
         let level = pg_sys::NewGUCNestLevel();
-        super::compat::take_path_of_maintenance();
         let result = acting_as(User::owner(table), work);
         pg_sys::AtEOXact_GUC(false, level);
         result
+    }
+}
+
+/// The same with the `search_path` with which the server builds indexes.
+///
+/// # Safety
+/// As [`as_owner`].
+pub unsafe fn as_builder<R>(table: pg_sys::Relation, work: impl FnOnce() -> R) -> R {
+    // SAFETY: the caller's promise; within that function's level of settings.
+    unsafe {
+        as_owner(table, || {
+            super::compat::take_path_of_maintenance();
+            work()
+        })
     }
 }
 

@@ -28,7 +28,7 @@ pub fn store(table: pg_sys::Oid, rows: &[Vec<u8>]) {
         // The executor's own copy: it knows of no triggers.
         (*relinfo).ri_TrigDesc = null_mut();
         rights::as_owner(rel, || {
-            pg_sys::ExecOpenIndices(relinfo, false);
+            rights::as_builder(rel, || pg_sys::ExecOpenIndices(relinfo, false));
             insert(relinfo, estate, rows);
             pg_sys::ExecCloseIndices(relinfo);
         });
@@ -79,30 +79,70 @@ unsafe fn insert(
             pg_sys::heap_deform_tuple(&raw mut tuple, desc, (*slot).tts_values, (*slot).tts_isnull);
             pg_sys::ExecStoreVirtualTuple(slot);
             if checks {
-                pg_sys::ExecSimpleRelationInsert(relinfo, estate, slot);
-            } else {
-                pg_sys::simple_table_tuple_insert(rel, slot);
-                compat::insert_index_entries(relinfo, slot, estate, None, null_mut());
+                follow_rules(relinfo, estate, slot);
             }
+            pg_sys::simple_table_tuple_insert(rel, slot);
+            rights::as_builder(rel, || {
+                compat::insert_index_entries(relinfo, slot, estate, None, null_mut())
+            });
             pg_sys::MemoryContextSwitchTo(before);
         }
         pg_sys::ExecClearTuple(slot);
     }
 }
 
+/// Generates the columns of a row, and checks it.
+///
+/// # Safety
+/// An open table, and a row with its columns.
+unsafe fn follow_rules(
+    relinfo: *mut pg_sys::ResultRelInfo,
+    estate: *mut pg_sys::EState,
+    slot: *mut pg_sys::TupleTableSlot,
+) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let rel = (*relinfo).ri_RelationDesc;
+        (*slot).tts_tableOid = (*rel).rd_id;
+        if let Some(rules) = (*(*rel).rd_att).constr.as_ref() {
+            if rules.has_generated_stored {
+                compat::ExecComputeStoredGenerated(
+                    relinfo,
+                    estate,
+                    slot,
+                    pg_sys::CmdType::CMD_INSERT,
+                );
+            }
+            pg_sys::ExecConstraints(relinfo, slot, estate);
+        }
+        if (*(*rel).rd_rel).relispartition {
+            pg_sys::ExecPartitionCheck(relinfo, slot, estate, true);
+        }
+    }
+}
+
 /// Whether this transaction has changed what the table's rows must be like: those of other nodes were written before.
 fn has_new_rules(table: pg_sys::Oid) -> bool {
-    /// `pg_constraint`, `pg_attrdef` and `pg_inherits`, each with its index by table and the column for that.
-    const RULES: [(u32, u32, i16); 3] =
-        [(2606, 2665, compat::server::CONRELID), (2604, 2656, 2), (2611, 2680, 1)];
-    // SAFETY: inside a transaction; only the header of each row is read.
-    let is_written = |(rules, index, column): (u32, u32, i16)| unsafe {
+    /// Catalogs, each with its index by table and the column for that.
+    const CONSTRAINTS: (u32, u32, i16) = (2606, 2665, compat::server::CONRELID);
+    const PARENTS: (u32, u32, i16) = (2611, 2680, 1);
+    const DEFAULTS: (u32, u32, i16) = (2604, 2656, 2);
+    // SAFETY: inside a transaction.
+    let is_written = |(rules, index, column): (u32, u32, i16), counts: &dyn Fn(_) -> bool| unsafe {
         catalog::scan(rules.into(), Some(index.into()), [(column, table)], null_mut(), |row| {
-            catalog::is_written_now(row)
+            catalog::is_written_now(row) && counts(row)
         })
     };
-    RULES.into_iter().any(is_written)
-        || columns(table, null_mut()) != catalog::as_committed(|before| columns(table, before))
+    // SAFETY: the row of a default begins with two OIDs and the number of a column that exists.
+    let generates = |row: pg_sys::HeapTuple| unsafe {
+        let column = *pg_sys::GETSTRUCT(row).cast::<pg_sys::Oid>().add(2).cast::<i16>();
+        pg_sys::get_attgenerated(table, column) != 0
+    };
+    let before = catalog::as_committed(|before| columns(table, before));
+    is_written(CONSTRAINTS, &|_| true)
+        || is_written(PARENTS, &|_| true)
+        || is_written(DEFAULTS, &generates)
+        || columns(table, null_mut()).into_iter().zip(before).any(|((_, is), (_, was))| is && !was)
 }
 
 /// The domains within a table, but for those to which this transaction has converted a column. They may be another role's,

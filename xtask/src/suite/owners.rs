@@ -494,17 +494,26 @@ fn casts_that_are_newer_than_an_index(a: &Arena) -> Result<()> {
     a.run(
         1,
         "CREATE TABLE own_tags(id int PRIMARY KEY, tags own_caster.tag[]);
-         CREATE UNIQUE INDEX ON own_tags((tags::text[]))",
+         CREATE UNIQUE INDEX ON own_tags((tags::text[]));
+         CREATE TABLE own_tag(id int PRIMARY KEY, tag own_caster.tag);
+         CREATE UNIQUE INDEX ON own_tag((array_fill(tag, '{1}')::text[]))",
     )?;
     session.run(
         "CREATE FUNCTION texts(tag[]) RETURNS text[] LANGUAGE plpgsql
            AS $$ BEGIN RAISE LOG 'own: a cast runs as %', current_user; RETURN '{}'; END $$;
          CREATE CAST (tag[] AS text[]) WITH FUNCTION texts(tag[])",
     )?;
-    admin(a, 3)?.run("INSERT INTO own_tags VALUES (1, '{a}')")?;
+    admin(a, 3)?
+        .run("INSERT INTO own_tags VALUES (1, '{a}'); INSERT INTO own_tag VALUES (1, '{a}')")?;
     let since = logs(&a.cluster.nodes)?;
-    three_refuses_and_stays(a, &a.on(1)?, &["INSERT INTO own_tags VALUES (2, '{a}')".to_owned()])?;
-    a.run(1, "DROP TABLE own_tags")?;
+    for table in ["own_tags", "own_tag"] {
+        three_refuses_and_stays(
+            a,
+            &a.on(1)?,
+            &[format!("INSERT INTO {table} VALUES (2, '{{a}}')")],
+        )?;
+    }
+    a.run(1, "DROP TABLE own_tags, own_tag")?;
     ran_as_owner(&a.cluster.nodes, &since, &[])
 }
 
@@ -572,7 +581,11 @@ fn path_for_gathered_rows(a: &Arena) -> Result<()> {
          INSERT INTO own_pathed VALUES (1)",
     )?;
     let since = logs(&a.cluster.nodes)?;
-    a.run(2, "ALTER TABLE own_pathed SET LOGGED")?;
+    // A check keeps the session's.
+    a.run(
+        2,
+        "ALTER TABLE own_pathed ADD CHECK (to_regclass('own_pathed') IS NOT NULL); ALTER TABLE own_pathed SET LOGGED",
+    )?;
     let log = logged(&a.cluster.nodes, &since)?.remove(1);
     let paths: Vec<_> =
         log.lines().filter_map(|line| Some(line.split_once("own path is ")?.1)).collect();

@@ -132,7 +132,7 @@ unsafe fn create(stmt: *mut pg_sys::IndexStmt, text: &CStr) {
 
         let tablespace = pg_sys::get_rel_tablespace(model);
         // Functions of constants are called here, as the owner, like all functions of an index.
-        rights::as_owner(relation, || {
+        rights::as_builder(relation, || {
             pg_sys::index_concurrently_create_copy(relation, model, tablespace, name.as_ptr())
         });
         pg_sys::table_close(relation, pg_sys::NoLock as i32);

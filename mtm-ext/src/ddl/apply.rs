@@ -295,10 +295,7 @@ unsafe fn bend(raw: *mut pg_sys::RawStmt, flags: Flags) -> *const pg_sys::RangeV
             NodeTag::T_RefreshMatViewStmt => {
                 return (*stmt.cast::<pg_sys::RefreshMatViewStmt>()).relation;
             }
-            NodeTag::T_AlterTableStmt => trusted_constraints::unless_rows_are_own(
-                stmt.cast(),
-                flags.has(Flags::EMPTY_REWRITTEN),
-            ),
+            NodeTag::T_AlterTableStmt => trusted_constraints::unless_rows_are_own(stmt.cast()),
             NodeTag::T_IndexStmt if flags.has(Flags::NOT_CONCURRENTLY) => {
                 (*stmt.cast::<pg_sys::IndexStmt>()).concurrent = false;
             }

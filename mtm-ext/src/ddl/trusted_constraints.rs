@@ -5,45 +5,39 @@
 //! statement is executed the parents that a foreign key asks for may even be on their way. Only rows of unlogged
 //! and local tables the origin has not seen.
 
-use super::{applying, local_tables, replay_timeout};
+use super::{applying, local_tables, replay_timeout, table_rewrite};
 use crate::pg::compat;
-use crate::pg::next_hook;
-use crate::pg::parse::{elements, look_up, tag};
+use crate::pg::parse::{elements, look_up, oids, tag};
+use crate::pg::{next_hook, sys};
 use pgrx::pg_sys::{self, NodeTag};
-use std::cell::Cell;
 use std::ffi::CStr;
 
-thread_local! {
-    /// Whether the running statement validates foreign keys all the same.
-    static VALIDATES: Cell<bool> = const { Cell::new(false) };
+/// Whether the origin has not seen the table's rows, and this node can still refuse.
+fn has_own_rows(table: pg_sys::Oid) -> bool {
+    // SAFETY: cache look-ups, the second of a relation that exists.
+    let is_unlogged = || unsafe {
+        pg_sys::get_rel_relkind(table) != 0
+            && pg_sys::get_rel_persistence(table) as u8 == pg_sys::RELPERSISTENCE_UNLOGGED
+    };
+    !applying::replays() && (is_unlogged() || local_tables::is_local(table))
 }
 
-/// As [`constraints`], unless this node may have rows of its own for them, and can still refuse. A statement that
-/// `empties` common tables, whose rows follow it, would miss them as parents.
+/// As [`constraints`], unless the table or a child of it [`has_own_rows`].
 ///
 /// # Safety
-/// `stmt` is a fresh tree of the parser, executed while a [`Found`] exists.
-pub(super) unsafe fn unless_rows_are_own(stmt: *mut pg_sys::AlterTableStmt, empties: bool) {
-    // SAFETY: the caller's promise; cache look-ups of tables that are locked.
+/// `stmt` is a fresh tree of the parser.
+pub(super) unsafe fn unless_rows_are_own(stmt: *mut pg_sys::AlterTableStmt) {
+    // SAFETY: the caller's promise. Locks are left to the statement, which asks for the right first.
     unsafe {
-        let has_own_rows = |table| {
-            pg_sys::get_rel_persistence(table) as u8 == pg_sys::RELPERSISTENCE_UNLOGGED
-                || local_tables::is_local(table)
-        };
-        let mut commands = elements::<pg_sys::AlterTableCmd>((*stmt).cmds).into_iter();
-        let looks_at_rows = commands.any(|command| {
-            (*command).subtype == pg_sys::AlterTableType::AT_ValidateConstraint
-                || added(command).into_iter().any(|one| !(*one).skip_validation)
-        });
-        if looks_at_rows && !applying::replays() {
-            let table = look_up((*stmt).relation);
-            if table != pg_sys::InvalidOid
-                && local_tables::family(table).into_iter().any(has_own_rows)
-            {
-                return VALIDATES.set(!empties || has_own_rows(table));
-            }
+        let commands = elements::<pg_sys::AlterTableCmd>((*stmt).cmds);
+        if commands.into_iter().all(|command| added(command).is_empty()) {
+            return;
         }
-        constraints(stmt);
+        let (table, no_lock) = (look_up((*stmt).relation), pg_sys::NoLock.cast_signed());
+        let family = || oids(sys::find_all_inheritors(table, no_lock, core::ptr::null_mut()));
+        if table == pg_sys::InvalidOid || !family().into_iter().any(has_own_rows) {
+            constraints(stmt);
+        }
     }
 }
 
@@ -99,7 +93,6 @@ impl Found {
 
 impl Drop for Found {
     fn drop(&mut self) {
-        VALIDATES.set(false);
         // SAFETY: as in `begin`; nobody else changes hooks after the start of a process.
         unsafe { pg_sys::ExecutorRun_hook = PREVIOUS };
     }
@@ -115,7 +108,9 @@ unsafe fn run_unless_known(desc: *mut pg_sys::QueryDesc, mut wanted: compat::Wan
         let text = (*desc).sourceText;
         if text.is_null() { &[] } else { CStr::from_ptr(text).to_bytes() }
     };
-    if asks_for_orphans(text) && !VALIDATES.get() || super::retry_without_functions::reads_nothing()
+    // SAFETY: the server's argument.
+    if asks_for_orphans(text) && unsafe { is_known(desc) }
+        || super::retry_without_functions::reads_nothing()
     {
         // Begins and ends without a row.
         wanted.direction = pg_sys::ScanDirection::NoMovementScanDirection;
@@ -125,6 +120,17 @@ unsafe fn run_unless_known(desc: *mut pg_sys::QueryDesc, mut wanted: compat::Wan
     unsafe { next_hook::run(PREVIOUS, desc, wanted) }
     if is_timed {
         replay_timeout::query_ended();
+    }
+}
+
+/// Whether the origin's answer to such a query has to do: the rows are common, or their parents are on their way.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn is_known(desc: *const pg_sys::QueryDesc) -> bool {
+    // SAFETY: a query that is about to run. It names the referring table first.
+    unsafe {
+        let entries = elements::<pg_sys::RangeTblEntry>((*(*desc).plannedstmt).rtable);
+        let mut tables = entries.into_iter().map(|entry| (*entry).relid);
+        !tables.next().is_some_and(has_own_rows) || tables.any(table_rewrite::was_emptied)
     }
 }
 

@@ -275,7 +275,7 @@ fn rows_are_taken_as_they_are(a: &Arena) -> Result<()> {
         "ALTER DOMAIN u_number ADD CHECK (VALUE > 1) NOT VALID; ALTER TABLE u_old ADD CHECK (id > 1) NOT VALID;
          CREATE OR REPLACE FUNCTION u_made(int) RETURNS int IMMUTABLE RETURN 2",
     )?;
-    a.run(1, "ALTER TABLE u_old SET LOGGED")?;
+    a.run(1, "ALTER TABLE u_old ALTER id SET DEFAULT 1; GRANT SELECT ON u_old TO PUBLIC; ALTER TABLE u_old SET LOGGED")?;
     a.expect("SELECT * FROM u_old", "1,{1},1")?;
     a.run(1, "DROP TABLE u_old; DROP DOMAIN u_number; DROP FUNCTION u_made").map(drop)
 }
@@ -333,7 +333,7 @@ fn new_constraints_hold_for_rows_of_all_nodes(a: &Arena) -> Result<()> {
     for made in [
         "CREATE UNLOGGED TABLE u_own(n int)",
         "CREATE TABLE u_own(n int); SELECT mtm.make_table_local('u_own')",
-        "CREATE TABLE u_own(n int) PARTITION BY LIST (n); CREATE UNLOGGED TABLE u_part PARTITION OF u_own DEFAULT",
+        "CREATE TABLE u_own(n int) PARTITION BY LIST (n); CREATE UNLOGGED TABLE u_own_part PARTITION OF u_own DEFAULT",
     ] {
         a.run(1, made)?;
         let mut changes =
@@ -356,5 +356,19 @@ fn new_constraints_hold_for_rows_of_all_nodes(a: &Arena) -> Result<()> {
         }
         a.run(1, "DROP TABLE u_own")?;
     }
-    Ok(())
+    a.run(
+        1,
+        "CREATE UNLOGGED TABLE u_own(n int REFERENCES u_parents); CREATE UNLOGGED TABLE u_own_part(n int);
+         CREATE TABLE u_own_whole(n int REFERENCES u_parents) PARTITION BY LIST (n)",
+    )?;
+    a.run(2, "INSERT INTO u_own VALUES (1); INSERT INTO u_own_part VALUES (7)")?;
+    for change in
+        ["u_own ALTER n TYPE int USING n + 100", "u_own_whole ATTACH PARTITION u_own_part DEFAULT"]
+    {
+        let error = a.on(1)?.refused(&format!("ALTER TABLE {change}"))?;
+        ensure!(error.state == "23503", "{change}: {error}");
+    }
+    // The parents are sent after the statement.
+    a.run(1, "ALTER TABLE u_parents ALTER id TYPE bigint USING id + (random() * 0)::int")?;
+    a.run(1, "DROP TABLE u_own, u_own_part, u_own_whole, u_parents").map(drop)
 }

@@ -1,7 +1,9 @@
 //! `SET ... FROM CURRENT` in the definition of a role, a database or a function: the value of this
 //! session, which other nodes do not have by themselves.
 
+use super::context;
 use crate::pg::parse::{bytes, elements, literal, tag};
+use crate::pg::rights;
 use crate::report;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag};
@@ -32,6 +34,7 @@ pub(super) unsafe fn add(stmt: *mut pg_sys::Node, settings: &mut Vec<(Vec<u8>, V
         let value = unsafe { bytes(pg_sys::GetConfigOption(name, true, true)) };
         // SAFETY: as above.
         let name = unsafe { bytes(name) };
+        refuse_former_name(&name, &value);
         let of_transaction = OF_TRANSACTION.iter().find(|(of, _)| name.eq_ignore_ascii_case(of));
         if of_transaction.is_some_and(|(_, theirs)| value == *theirs) {
             continue;
@@ -48,6 +51,24 @@ pub(super) unsafe fn add(stmt: *mut pg_sys::Node, settings: &mut Vec<(Vec<u8>, V
         if !settings.iter().any(|(known, _)| known.eq_ignore_ascii_case(&name)) {
             settings.push((name, value));
         }
+    }
+}
+
+/// The setting keeps its text when its role is renamed. Peers would act as whoever has that name now.
+fn refuse_former_name(setting: &[u8], value: &[u8]) {
+    let role = match &setting.to_ascii_lowercase()[..] {
+        b"role" if value != b"none" => rights::outer_role(),
+        // SAFETY: reads a variable of the session.
+        b"session_authorization" => unsafe { pg_sys::GetSessionUserId() },
+        _ => return,
+    };
+    if context::role_name(role) != value {
+        report::error(
+            PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+            format!("cannot replicate SET {} FROM CURRENT", String::from_utf8_lossy(setting)),
+            "The role was renamed after this session had taken it.",
+            "Name the role.",
+        );
     }
 }
 

@@ -7,6 +7,7 @@ use anyhow::Result;
 
 checks!("schema_details":
     the_current_role_as_a_setting,
+    not_by_its_former_name,
     another_commutator,
     columns_of_another_model,
     said_of_another_column,
@@ -200,4 +201,16 @@ fn the_current_role_as_a_setting(a: &Arena) -> Result<()> {
            FROM pg_roles WHERE rolname = 'sd_current'",
         "sd_current,t,{role=sd_current}",
     )
+}
+
+fn not_by_its_former_name(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE ROLE sd_former")?;
+    let session = a.on(1)?;
+    session.run("SET SESSION AUTHORIZATION sd_former; SET ROLE sd_former")?;
+    a.run(1, "ALTER ROLE sd_former RENAME TO sd_later; CREATE ROLE sd_former SUPERUSER")?;
+    for setting in ["role", "\"ROLE\"", "session_authorization"] {
+        let error = session.refused(&format!("ALTER ROLE sd_later SET {setting} FROM CURRENT"))?;
+        anyhow::ensure!(error.state == "0A000", "{setting}: {error}");
+    }
+    a.run(1, "DROP ROLE sd_former").map(drop)
 }

@@ -52,13 +52,13 @@ pub(super) fn call_ends(is_statement: bool) {
 }
 
 /// Whether peers fire what a call has deferred at its end, while they have its role. For a superuser's session that is needed
-/// only if it has set a lesser one, which they are told from the third protocol on, and a user's trigger waits.
+/// only if it has set a lesser one, which they are told from the third protocol on, and a user's code waits.
 pub(super) fn fire_early() -> bool {
     // SAFETY: reads a variable of the session.
     !rights::is_superuser(unsafe { pg_sys::GetSessionUserId() })
         || !rights::is_superuser(rights::outer_role())
             && (xact::is_applying() || crate::pg::session::writes(Protocol::THIRD))
-            && with_events().into_iter().any(has_deferrable)
+            && with_events().into_iter().any(may_call_later)
 }
 
 /// Whether [`check_query`] has anything to look for. Asked before every query.
@@ -134,16 +134,28 @@ fn has_events(table: Oid) -> bool {
 
 /// Whether a table that has events has a trigger of a user's that can be deferred.
 fn has_deferrable(table: Oid) -> bool {
-    let checks_keys = |trigger: &pg_sys::Trigger| {
-        trigger.tgisinternal && trigger.tgfoid.to_u32() < pg_sys::FirstNormalObjectId
-    };
+    defers(table, is_users)
+}
+
+/// The same, or one that checks an index, and may compute its expressions.
+fn may_call_later(table: Oid) -> bool {
+    defers(table, |trigger| {
+        is_users(trigger) || trigger.tgfoid.to_u32() == pg_sys::F_UNIQUE_KEY_RECHECK
+    })
+}
+
+fn is_users(trigger: &pg_sys::Trigger) -> bool {
+    !trigger.tgisinternal || trigger.tgfoid.to_u32() >= pg_sys::FirstNormalObjectId
+}
+
+fn defers(table: Oid, counts: impl Fn(&pg_sys::Trigger) -> bool) -> bool {
     // SAFETY: the transaction has it locked, and cannot drop it while it has events. It has so many triggers.
     unsafe {
         let relation = pg_sys::table_open(table, pg_sys::NoLock.cast_signed());
         let has = (*relation).trigdesc.as_ref().is_some_and(|all| {
             core::slice::from_raw_parts(all.triggers, all.numtriggers.unsigned_abs() as usize)
                 .iter()
-                .any(|trigger| trigger.tgdeferrable && !checks_keys(trigger))
+                .any(|trigger| trigger.tgdeferrable && counts(trigger))
         });
         pg_sys::table_close(relation, pg_sys::NoLock.cast_signed());
         has

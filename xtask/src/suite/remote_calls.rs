@@ -10,6 +10,7 @@ use anyhow::{Result, ensure};
 checks!("remote_calls":
     the_role_that_was_set_stays,
     deferred_triggers_have_that_role,
+    deferred_exclusions_have_it_too,
     no_argument_names_what_is_temporary,
     read_only_everywhere,
     custom_settings_pass_a_definer,
@@ -67,6 +68,19 @@ fn deferred_triggers_have_that_role(a: &Arena) -> Result<()> {
     tool.run("SET multimaster.remote_functions = 'rc_defers.f'; SET search_path = rc_defers; SET ROLE rc_defers")?;
     tool.run("SELECT f()")?;
     a.expect("SELECT note FROM rc_defers.notes", "rc_defers")
+}
+
+fn deferred_exclusions_have_it_too(a: &Arena) -> Result<()> {
+    caller(a, "rc_excludes", "INSERT INTO t VALUES (1, 1), (2, 1); DELETE FROM t WHERE id = 1")?.run(
+        "CREATE FUNCTION k(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_user <> 'rc_excludes' THEN RAISE 'runs as %', current_user; END IF; RETURN $1; END $$;
+         CREATE TABLE t(id int PRIMARY KEY, n int, EXCLUDE (k(n) WITH =) INITIALLY DEFERRED)",
+    )?;
+    let tool = a.on(1)?;
+    tool.run("SET multimaster.remote_functions = 'rc_excludes.f'; SET search_path = rc_excludes; SET ROLE rc_excludes")?;
+    tool.run("SELECT f()")?;
+    a.expect("SELECT id FROM rc_excludes.t", "2")?;
+    a.run(1, "DROP TABLE rc_excludes.t").map(drop)
 }
 
 /// On other nodes the name would be the permanent table's.

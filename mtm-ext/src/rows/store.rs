@@ -139,10 +139,21 @@ fn has_new_rules(table: pg_sys::Oid) -> bool {
         pg_sys::get_attgenerated(table, column) != 0
     };
     let before = catalog::as_committed(|before| columns(table, before));
-    is_written(CONSTRAINTS, &|_| true)
+    is_written(CONSTRAINTS, &is_valid_check)
         || is_written(PARENTS, &|_| true)
         || is_written(DEFAULTS, &generates)
         || columns(table, null_mut()).into_iter().zip(before).any(|((_, is), (_, was))| is && !was)
+}
+
+/// Of a row of `pg_constraint` that is being read.
+fn is_valid_check(row: pg_sys::HeapTuple) -> bool {
+    const KIND: i16 = 4;
+    let cache = pg_sys::SysCacheIdentifier::CONSTROID as i32;
+    // SAFETY: columns of that catalog, which have one byte and are never NULL.
+    let byte =
+        |column| unsafe { pg_sys::SysCacheGetAttr(cache, row, column, &mut false) }.value() as u8;
+    // From 18 on NOT NULL has a row, and can be validated later.
+    b"cn".contains(&byte(KIND)) && byte(compat::server::CONVALIDATED) != 0
 }
 
 /// The domains within a table, but for those to which this transaction has converted a column. They may be another role's,

@@ -275,7 +275,7 @@ fn rows_are_taken_as_they_are(a: &Arena) -> Result<()> {
         "ALTER DOMAIN u_number ADD CHECK (VALUE > 1) NOT VALID; ALTER TABLE u_old ADD CHECK (id > 1) NOT VALID;
          CREATE OR REPLACE FUNCTION u_made(int) RETURNS int IMMUTABLE RETURN 2",
     )?;
-    a.run(1, "ALTER TABLE u_old ALTER id SET DEFAULT 1; GRANT SELECT ON u_old TO PUBLIC; ALTER TABLE u_old SET LOGGED")?;
+    a.run(1, "ALTER TABLE u_old ALTER id SET DEFAULT 1, ADD UNIQUE (g), ADD CHECK (g > 1) NOT VALID; GRANT SELECT ON u_old TO PUBLIC; ALTER TABLE u_old SET LOGGED")?;
     a.expect("SELECT * FROM u_old", "1,{1},1")?;
     a.run(1, "DROP TABLE u_old; DROP DOMAIN u_number; DROP FUNCTION u_made").map(drop)
 }

@@ -53,6 +53,9 @@ unsafe extern "C-unwind" {
     /// `utils/timeout.h`: when this timeout was begun last, 0 if never.
     pub fn get_timeout_start_time(id: TimeoutId) -> pg_sys::TimestampTz;
 
+    /// `libpq/be-fsstubs.h`: closes all descriptors of large objects.
+    pub fn AtEOXact_LargeObject(commits: bool);
+
     /// `catalog/pg_inherits.h`: a table and all that inherit from it.
     pub fn find_all_inheritors(
         parent: pg_sys::Oid,

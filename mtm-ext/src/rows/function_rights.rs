@@ -88,6 +88,7 @@ pub(crate) struct Settings {
 impl Settings {
     /// Before users' functions are called, within a transaction.
     pub(crate) fn keep() -> Self {
+        super::large_objects::functions_begin();
         // SAFETY: counts a level up, which `restore` ends, or the abort of the transaction.
         let level = unsafe { pg_sys::NewGUCNestLevel() };
         Self {

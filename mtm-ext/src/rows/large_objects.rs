@@ -55,6 +55,8 @@ thread_local! {
     /// Where the log ended before the running transaction wrote, once this process has made a call ready that may write
     /// pages. The hook is not called for each call: an expression can outlive its transaction.
     static BEFORE: Cell<Option<Lsn>> = const { Cell::new(None) };
+    /// Whether it has made such a call ready in a function that each node calls by itself.
+    static WATCHES: Cell<bool> = const { Cell::new(false) };
 }
 
 fn noted<R>(work: impl FnOnce(&mut Noted) -> R) -> R {
@@ -107,9 +109,8 @@ pub fn called(function: Oid) {
     }
     if writes && is_watched() {
         // It may never come to a call: an expression is made ready for a table without rows, too.
-        return noted(|noted| {
-            noted.unseen.get_or_insert_with(wal::inserted);
-        });
+        WATCHES.set(true);
+        return functions_begin();
     }
     if writes
         && writes_past_cluster::is_past()
@@ -150,9 +151,18 @@ fn is_watched() -> bool {
     watched::are_watched() && in_cluster()
 }
 
+/// Before such functions.
+pub(super) fn functions_begin() {
+    if WATCHES.get() && is_watched() {
+        noted(|noted| {
+            noted.unseen.get_or_insert_with(wal::inserted);
+        });
+    }
+}
+
 /// After such functions: an ERROR if they have written to an object that all nodes have.
 pub(crate) fn check_functions() {
-    let Some(since) = pass_over() else { return };
+    let Some(since) = unseen() else { return };
     let mut written = BTreeSet::new();
     // SAFETY: inside a transaction; the catalog is closed as it was opened, and the rows are its own. The server's
     // functions keep their lock on it to the end.
@@ -173,12 +183,21 @@ pub(crate) fn check_functions() {
     if let Some(object) = written.find(|object| exists(*object) && !stays_here(*object)) {
         refuse(object);
     }
+    // Not sooner: a function may catch an error, and keep what it has written before.
+    pass_over();
 }
 
-/// What has been written since [`check_functions`] is not theirs. Returns where that began, if they may write at all.
-pub(super) fn pass_over() -> Option<Lsn> {
+/// From where on the log may have their pages, if they may write at all.
+fn unseen() -> Option<Lsn> {
     NOTED.with_borrow(|noted| noted.unseen)?;
-    noted(|noted| Some(core::mem::replace(noted.unseen.as_mut()?, wal::inserted())))
+    noted(|noted| noted.unseen)
+}
+
+/// What has been written since [`check_functions`] is not theirs.
+pub(super) fn pass_over() {
+    if unseen().is_some() {
+        noted(|noted| noted.unseen = Some(wal::inserted()));
+    }
 }
 
 fn refuse(object: Oid) -> ! {
@@ -245,6 +264,9 @@ pub fn made(object: Oid) {
         write(&[Change { object: object.to_u32(), deed: Deed::Created(owner) }]);
         // The same query may make more.
         return choose_own_number();
+    }
+    if is_watched() && !in_script && !crate::pg::sqlrun::is_superuser() {
+        refuse(object);
     }
     if writes_past_cluster::is_past() {
         // Its number stays free on the other nodes.

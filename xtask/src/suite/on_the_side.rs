@@ -18,6 +18,9 @@ checks!("on_the_side":
     truncated_with_another_table,
     written_through_another_table,
     large_objects_of_functions,
+    no_caught_error_keeps_a_write,
+    no_large_object_is_made_aside,
+    no_large_object_is_left_open,
     large_objects_of_autovacuum,
     large_objects_that_are_in_the_way,
     literals_whose_checks_do_not_end,
@@ -715,4 +718,47 @@ fn no_setting_is_left_by_a_constant(a: &Arena) -> Result<()> {
     let same = a.expect("SELECT v[1] IS NULL FROM ots_opens.t", "t");
     session.run("DROP TABLE t")?;
     same
+}
+
+/// Large objects are looked at after each statement about an extension, also within a function.
+fn no_caught_error_keeps_a_write(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_catcher")?;
+    executes_on_three(a, &session, "ots_catcher")?;
+    let object = session.one("SELECT lo_from_bytea(0, 'same')")?;
+    session.run(&format!(
+        "CREATE TABLE t (id int PRIMARY KEY);
+         CREATE FUNCTION writes() RETURNS void LANGUAGE plpgsql AS $$ BEGIN PERFORM lo_put({object}, 0, 'else');
+           BEGIN CREATE EXTENSION IF NOT EXISTS plpgsql; EXCEPTION WHEN OTHERS THEN END; END $$"
+    ))?;
+    session.refused("ALTER TABLE t ADD b text DEFAULT on_three('SELECT ots_catcher.writes()')")?;
+    a.expect(&format!("SELECT encode(lo_get({object}), 'escape')"), "same")
+}
+
+/// It would be his to write on that node alone, and in the way of a common one with its number.
+fn no_large_object_is_made_aside(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_maker")?;
+    executes_on_three(a, &session, "ots_maker")?;
+    session.run("CREATE TABLE t (id int PRIMARY KEY)")?;
+    session.refused("ALTER TABLE t ADD b text DEFAULT on_three('SELECT lo_create(0)')")?;
+    session.refused("INSERT INTO calls VALUES ('SELECT lo_create(0)')")?;
+    a.expect(
+        "SELECT count(*) FROM pg_largeobject_metadata WHERE lomowner = 'ots_maker'::regrole",
+        "0",
+    )
+}
+
+/// Rights are asked for only when it is opened, which on a peer the table's owner does.
+fn no_large_object_is_left_open(a: &Arena) -> Result<()> {
+    let (opener, reader) = (owner(a, "ots_opener")?, owner(a, "ots_next")?);
+    executes_on_three(a, &opener, "ots_opener")?;
+    executes_on_three(a, &reader, "ots_next")?;
+    let object = opener.one("SELECT lo_from_bytea(0, 'secret')")?;
+    opener
+        .run("GRANT USAGE ON SCHEMA ots_opener TO ots_next; GRANT INSERT ON calls TO ots_next")?;
+    let error = reader.refused(&format!(
+        "INSERT INTO ots_opener.calls VALUES ('SELECT lo_open({object}, 262144)');
+         INSERT INTO calls VALUES ('SELECT loread(0, 6)')"
+    ))?;
+    ensure!(error.to_string().contains("invalid large-object descriptor"), "{error}");
+    Ok(())
 }

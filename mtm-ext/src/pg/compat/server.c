@@ -31,6 +31,7 @@
 #include "executor/execPartition.h"
 #include "executor/executor.h"
 #include "executor/nodeModifyTable.h"
+#include "libpq/be-fsstubs.h"
 #include "libpq/libpq-be.h"
 #include "libpq/libpq.h"
 #include "nodes/nodeFuncs.h"

@@ -155,13 +155,14 @@ fn notification_queue_usage() -> f64 {
     f64::from_bits(usage.value() as u64)
 }
 
-/// After functions of users have run in a worker: closes their cursors, and raises now what they have left to fail in a
+/// After functions of users have run in a worker: closes their cursors and large objects, and raises now what they have left to fail in a
 /// commit or a PREPARE. Then it is too late to refuse, and nobody knows whose fault it is.
 pub fn check_left_behind() {
     // SAFETY: the server does this before each PREPARE. Without a portal that runs, none is a client's or ours.
     unsafe {
         if super::is_applying() && pg_sys::ActivePortal.is_null() {
             pg_sys::PreCommit_Portals(true);
+            sys::AtEOXact_LargeObject(true);
             check_preparable();
         }
     }

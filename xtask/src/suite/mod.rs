@@ -339,6 +339,7 @@ pub enum Reuse {
     /// Each gets new ones.
     Never,
     /// New servers take seconds. So does each comparison, dump and copy of those that have grown.
+    /// Nor are those kept whose schema `public` is left open: the next group would behave otherwise than alone.
     WhileSmall,
     /// Whatever is in them.
     Always,
@@ -346,10 +347,16 @@ pub enum Reuse {
 
 impl Reuse {
     fn keeps(self, arena: &Arena) -> bool {
-        let is_small = "SELECT pg_database_size(current_database()) < pg_size_bytes('24 MB')";
+        // What ordinary roles have or may do in `public` decides as whom peers call everybody's functions.
+        let is_like_new = "
+            SELECT pg_database_size(current_database()) < pg_size_bytes('24 MB') AND NOT EXISTS (
+              SELECT FROM pg_roles r WHERE NOT rolsuper AND rolname !~ '^pg_'
+                 AND (has_schema_privilege(r.oid, 'public', 'CREATE') OR EXISTS (
+                   SELECT FROM pg_shdepend o JOIN pg_depend d USING (classid, objid)
+                    WHERE o.refobjid = r.oid AND o.deptype = 'o' AND d.refobjid = 'public'::regnamespace)))";
         match self {
             Self::Never => false,
-            Self::WhileSmall => arena.ask(1, is_small).is_ok_and(|answer| answer == "t"),
+            Self::WhileSmall => arena.ask(1, is_like_new).is_ok_and(|answer| answer == "t"),
             Self::Always => true,
         }
     }

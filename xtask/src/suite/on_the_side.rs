@@ -755,9 +755,14 @@ fn no_large_object_is_left_open(a: &Arena) -> Result<()> {
     let object = opener.one("SELECT lo_from_bytea(0, 'secret')")?;
     opener
         .run("GRANT USAGE ON SCHEMA ots_opener TO ots_next; GRANT INSERT ON calls TO ots_next")?;
+    // After the server's own 42704 a peer would try again with the whole path, where a schema of that is open to others.
+    reader.run(
+        "CREATE FUNCTION reads() RETURNS bytea LANGUAGE plpgsql AS
+           $$ BEGIN RETURN loread(0, 6); EXCEPTION WHEN undefined_object THEN RAISE '%', SQLERRM; END $$",
+    )?;
     let error = reader.refused(&format!(
         "INSERT INTO ots_opener.calls VALUES ('SELECT lo_open({object}, 262144)');
-         INSERT INTO calls VALUES ('SELECT loread(0, 6)')"
+         INSERT INTO calls VALUES ('SELECT ots_next.reads()')"
     ))?;
     ensure!(error.to_string().contains("invalid large-object descriptor"), "{error}");
     Ok(())

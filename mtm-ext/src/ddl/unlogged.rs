@@ -95,15 +95,10 @@ fn has_changed_columns(table: pg_sys::Oid) -> bool {
     }
     // SAFETY: look-ups inside a transaction; only the header of each row is read.
     rows::types_of_rows(table).into_iter().any(|of| unsafe {
-        let is_written = |catalog, index: u32, key| {
-            let now = core::ptr::null_mut();
-            catalog::scan(catalog, Some(index.into()), [key], now, |row| {
-                catalog::is_written_now(row)
-            })
-        };
-        let (columns, values) = ((1, pg_sys::get_typ_typrelid(of)), (2, of));
-        is_written(pg_sys::AttributeRelationId, pg_sys::AttributeRelidNumIndexId, columns)
-            || is_written(pg_sys::EnumRelationId, pg_sys::EnumTypIdLabelIndexId, values)
+        let columns = (pg_sys::AttributeRelationId.to_u32(), pg_sys::AttributeRelidNumIndexId);
+        let values = (pg_sys::EnumRelationId.to_u32(), pg_sys::EnumTypIdLabelIndexId);
+        catalog::has_written(columns, (1, pg_sys::get_typ_typrelid(of)), |_| true)
+            || catalog::has_written(values, (2, of), |_| true)
     })
 }
 

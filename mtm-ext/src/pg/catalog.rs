@@ -224,6 +224,22 @@ pub unsafe fn is_written_now(row: pg_sys::HeapTuple) -> bool {
     unsafe { pg_sys::TransactionIdIsCurrentTransactionId(writer(row)) }
 }
 
+/// Whether the running transaction has written a row of a catalog that has this key in an index, and `counts`.
+///
+/// # Safety
+/// As [`scan`].
+pub unsafe fn has_written(
+    (catalog, index): (u32, u32),
+    key: (i16, Oid),
+    counts: impl Fn(pg_sys::HeapTuple) -> bool,
+) -> bool {
+    // SAFETY: the caller's promise; the row is being read.
+    unsafe {
+        let is_wanted = |row| is_written_now(row) && counts(row);
+        scan(catalog.into(), Some(index.into()), [key], core::ptr::null_mut(), is_wanted)
+    }
+}
+
 /// Has all sessions of this database make their plans anew, once the transaction commits.
 pub fn invalidate_plans() {
     // SAFETY: inside a transaction. The server keeps no plan when it hears of any change of a schema.

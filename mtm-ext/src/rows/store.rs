@@ -57,7 +57,8 @@ unsafe fn insert(
         pg_sys::getTypeInputInfo((*(*rel).rd_rel).reltype, &raw mut function, &raw mut io);
         let mut input = function_info(function, (*estate).es_query_cxt);
         let per_row = (*pg_sys::MakePerTupleExprContext(estate)).ecxt_per_tuple_memory;
-        let (checks, domains) = (has_new_rules((*rel).rd_id), old_domains(rel));
+        let changes = column_changes((*rel).rd_id);
+        let (checks, domains) = (has_new_rules((*rel).rd_id, &changes), old_domains(rel, &changes));
         for row in rows {
             pgrx::check_for_interrupts!();
             pg_sys::MemoryContextReset(per_row);
@@ -122,31 +123,29 @@ unsafe fn follow_rules(
 }
 
 /// Whether this transaction has changed what the table's rows must be like: those of other nodes were written before.
-fn has_new_rules(table: pg_sys::Oid) -> bool {
-    /// Catalogs, each with its index by table and the column for that.
-    const CONSTRAINTS: (u32, u32, i16) = (2606, 2665, compat::server::CONRELID);
-    const PARENTS: (u32, u32, i16) = (2611, 2680, 1);
-    const DEFAULTS: (u32, u32, i16) = (2604, 2656, 2);
-    // SAFETY: inside a transaction.
-    let is_written = |(rules, index, column): (u32, u32, i16), counts: &dyn Fn(_) -> bool| unsafe {
-        catalog::scan(rules.into(), Some(index.into()), [(column, table)], null_mut(), |row| {
-            catalog::is_written_now(row) && counts(row)
-        })
-    };
+fn has_new_rules(table: pg_sys::Oid, changes: &[(Column, Column)]) -> bool {
+    /// Catalogs, each with its index by table.
+    const CONSTRAINTS: (u32, u32) = (2606, 2665);
+    const PARENTS: (u32, u32) = (2611, 2680);
+    const DEFAULTS: (u32, u32) = (2604, 2656);
     // SAFETY: the row of a default begins with two OIDs and the number of a column that exists.
     let generates = |row: pg_sys::HeapTuple| unsafe {
         let column = *pg_sys::GETSTRUCT(row).cast::<pg_sys::Oid>().add(2).cast::<i16>();
         pg_sys::get_attgenerated(table, column) != 0
     };
-    let before = catalog::as_committed(|before| columns(table, before));
-    is_written(CONSTRAINTS, &is_valid_check)
-        || is_written(PARENTS, &|_| true)
-        || is_written(DEFAULTS, &generates)
-        || columns(table, null_mut()).into_iter().zip(before).any(|((_, is), (_, was))| is && !was)
+    // SAFETY: inside a transaction; each row is read as one of its catalog.
+    unsafe {
+        catalog::has_written(CONSTRAINTS, (compat::server::CONRELID, table), |row| {
+            is_valid_check(row)
+        }) || catalog::has_written(PARENTS, (1, table), |_| true)
+            || catalog::has_written(DEFAULTS, (2, table), generates)
+            || changes.iter().any(|(was, is)| is.not_null && !was.not_null)
+    }
 }
 
-/// Of a row of `pg_constraint` that is being read.
-fn is_valid_check(row: pg_sys::HeapTuple) -> bool {
+/// # Safety
+/// A row of `pg_constraint` that is being read.
+unsafe fn is_valid_check(row: pg_sys::HeapTuple) -> bool {
     const KIND: i16 = 4;
     let cache = pg_sys::SysCacheIdentifier::CONSTROID as i32;
     // SAFETY: columns of that catalog, which have one byte and are never NULL.
@@ -161,31 +160,35 @@ fn is_valid_check(row: pg_sys::HeapTuple) -> bool {
 ///
 /// # Safety
 /// The table is open.
-unsafe fn old_domains(rel: pg_sys::Relation) -> Vec<pg_sys::Oid> {
+unsafe fn old_domains(rel: pg_sys::Relation, changes: &[(Column, Column)]) -> Vec<pg_sys::Oid> {
     let mut domains = Domains::default();
     // SAFETY: the caller's promise.
-    let table = unsafe {
-        domains.add((*(*rel).rd_rel).reltype, &mut Stamp::begin(pg_sys::InvalidOid));
-        (*rel).rd_id
-    };
-    let before = catalog::as_committed(|before| columns(table, before));
-    for ((now, _), (was, _)) in columns(table, null_mut()).into_iter().zip(before) {
-        if now != was {
-            let converted = types_within(now);
-            domains.found.retain(|domain| !converted.contains(domain));
-        }
+    unsafe { domains.add((*(*rel).rd_rel).reltype, &mut Stamp::begin(pg_sys::InvalidOid)) };
+    for (_, is) in changes.iter().filter(|(was, is)| is.type_id != was.type_id) {
+        let converted = types_within(is.type_id);
+        domains.found.retain(|domain| !converted.contains(domain));
     }
     domains.found
 }
 
-/// The type of each column, and whether it is NOT NULL.
-fn columns(table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Vec<(pg_sys::Oid, bool)> {
+struct Column {
+    type_id: pg_sys::Oid,
+    not_null: bool,
+}
+
+/// Each column as it was before this transaction, and as it is.
+fn column_changes(table: pg_sys::Oid) -> Vec<(Column, Column)> {
+    let before = catalog::as_committed(|before| columns(table, before));
+    before.into_iter().zip(columns(table, null_mut())).collect()
+}
+
+fn columns(table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Vec<Column> {
     let (mut all, index) = (Vec::new(), pg_sys::AttributeRelidNumIndexId.into());
     // SAFETY: inside a transaction; a row of that catalog has this layout.
     unsafe {
         catalog::scan(pg_sys::AttributeRelationId, Some(index), [(1, table)], snapshot, |row| {
             let column = pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_attribute>();
-            all.push(((*column).atttypid, (*column).attnotnull));
+            all.push(Column { type_id: (*column).atttypid, not_null: (*column).attnotnull });
             false
         });
     }

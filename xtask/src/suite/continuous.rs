@@ -22,6 +22,7 @@ checks!("continuous":
     locked_tables_hold_up_nobody,
     old_findings_are_no_alarm,
     keys_of_all_types,
+    no_function_hides_its_table,
     damaged_files_are_named,
 );
 
@@ -303,4 +304,25 @@ fn damaged_files_are_named(a: &Arena) -> Result<()> {
     })?;
     a.expect("SELECT count(*), sum(length(v)) FROM con_damaged", "5000,1000000")?;
     a.run(1, "DROP TABLE con_damaged").map(drop)
+}
+
+/// The planner reads the body of an index's function, and finds nothing there that lacks its schema.
+fn no_function_hides_its_table(a: &Arena) -> Result<()> {
+    comparing(a, || {
+        a.run(
+            1,
+            "CREATE TABLE cont_rates AS SELECT 2 AS rate;
+             CREATE FUNCTION cont_rate() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 2';
+             CREATE TABLE cont_hidden(id int PRIMARY KEY); CREATE INDEX ON cont_hidden((id * cont_rate()));
+             CREATE OR REPLACE FUNCTION cont_rate() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT rate FROM cont_rates'",
+        )?;
+        says(a, "cont_hidden could not be compared", true)?;
+        let session = a.on(1)?;
+        session.run("SELECT FROM mtm.compare('cont_hidden')")?;
+        let said = format!("{:?}", session.notices());
+        ensure!(said.contains("is left out") && said.contains("cont_rates"), "{said}");
+        a.run(1, "ALTER FUNCTION cont_rate SET search_path = public")?;
+        says(a, "cont_hidden", false)?;
+        a.run(1, "DROP TABLE cont_hidden, cont_rates; DROP FUNCTION cont_rate").map(drop)
+    })
 }

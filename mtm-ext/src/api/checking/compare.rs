@@ -126,7 +126,13 @@ fn compare_table(sessions: &mut Sessions, own: usize, table: &mut Table) -> Vec<
         match and_let_go(sessions, |sessions| look(sessions, own, table)) {
             Ok(found) => return found,
             Err(failure) if may_begin_anew(&failure, start) => {}
-            Err(failure) if is_gone(&failure.1) || is_written_anew(&failure.1) => break,
+            Err(failure) if is_written_anew(&failure.1) => break,
+            // That may be the table or a column, or something that a function of its index names.
+            Err((node, error)) if is_gone(&error) => {
+                let (name, why) = (&table.name, error.for_user());
+                report::notice(format!("table {name} is left out: {why} on node {node}"));
+                return Vec::new();
+            }
             Err((node, ConnError::Server { sqlstate, message, .. })) if sqlstate == DENIED => {
                 let name = &table.name;
                 report::notice(format!(

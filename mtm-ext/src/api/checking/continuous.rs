@@ -207,9 +207,11 @@ impl Comparison<'_> {
         let (nodes, what) = match seen {
             Ok(Some(wrong)) => wrong,
             Ok(None) => return self.is_well(part),
+            Err((_, error)) if is_gone(&error) && self.may_be_outdated(part) => {
+                return self.is_well(part);
+            }
             // It is looked at again until it can be compared.
             Err(failure) if gives_way(&failure) && self.progress.found.contains_key(part) => return,
-            Err((_, error)) if is_gone(&error) => return self.is_well(part),
             // It may have come from a function of the table's owner, with values of rows.
             Err((node, ConnError::Server { message, sqlstate, .. })) => {
                 if !self.progress.found.contains_key(part) {
@@ -232,6 +234,12 @@ impl Comparison<'_> {
         }
     }
 
+    /// Whether a part may name what has been dropped or renamed since it was found. The next round finds it anew.
+    fn may_be_outdated(&self, part: &Part) -> bool {
+        let differed = self.progress.found.get(part).is_some_and(|found| !found.nodes.is_empty());
+        part.is_definition() || differed && part.rows != ALL
+    }
+
     /// Nobody can say that of a node that was not asked.
     fn is_well(&mut self, part: &Part) {
         let configured = shmem::header().configured_nodes();
@@ -243,10 +251,12 @@ impl Comparison<'_> {
     }
 }
 
-/// Whether a schema change is under way, which goes first, or has just ended.
+/// Whether a schema change is under way, which goes first, or has just ended. A function of an index can fail in the
+/// same ways: that shows by happening again with new snapshots.
 fn gives_way((_, error): &Failure) -> bool {
     matches!(error, ConnError::Server { sqlstate, .. } if sqlstate == "55P03")
         || is_written_anew(error)
+        || is_gone(error)
 }
 
 /// Keys of some types cannot be compared with a literal: there is no such operator where the server's own

@@ -223,6 +223,11 @@ unsafe extern "C-unwind" fn before(
     // SAFETY: the server's argument.
     running.relabels = unsafe { tag((*pstmt).utilityStmt) } == NodeTag::T_SecLabelStmt;
     // SAFETY: the server's argument.
+    running.moves_fields = origin
+        && !derived
+        && guesses()
+        && unsafe { lock_holders::moves_fields((*pstmt).utilityStmt) };
+    // SAFETY: the server's argument.
     unsafe { refuse_before_commits(pstmt, &mut running) };
     let course = match origin {
         // SAFETY: the server's arguments.
@@ -423,6 +428,9 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     }
     if running.of_extension {
         crate::rows::large_objects::check_functions();
+    }
+    if running.moves_fields {
+        lock_holders::lock_with_moved_fields(&running.effects);
     }
     if let Some(renamed) = running.renamed {
         if running.is_of_origin {

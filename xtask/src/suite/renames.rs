@@ -12,6 +12,7 @@ use std::time::Duration;
 checks!("renames":
     by_who_becomes_the_owner_meanwhile,
     beside_a_locked_row,
+    of_a_type_that_gets_other_fields,
     of_a_value_under_an_old_snapshot,
     of_a_value_beside_a_refresh,
 );
@@ -110,4 +111,31 @@ fn of_a_value_beside_a_refresh(a: &Arena) -> Result<()> {
     gives_up(&a.on(1)?, "ALTER TYPE rn_color RENAME VALUE 'red' TO 'blue'")?;
     refresher.run("COMMIT")?;
     a.expect("TABLE rn_view", "1,red")
+}
+
+/// The name means another type when the server looks it up. Its values must not be written with the old fields meanwhile.
+fn of_a_type_that_gets_other_fields(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TYPE rn_unused AS (x int, y int); CREATE TYPE rn_used AS (x int, y int);
+         CREATE TABLE rn_pairs(id int PRIMARY KEY, pair rn_used)",
+    )?;
+    let (renamer, changer) = (a.on(1)?, a.on(1)?.patience(SOON));
+    let process = changer.one("SELECT pg_backend_pid()")?;
+    renamer.run(
+        "BEGIN; ALTER TYPE rn_unused RENAME TO rn_former; ALTER TYPE rn_used RENAME TO rn_unused",
+    )?;
+    let (changer, renamed) = Arena::both(
+        move || {
+            changer
+                .run("BEGIN; ALTER TYPE rn_unused DROP ATTRIBUTE x, ADD ATTRIBUTE z int")
+                .map(|_| changer)
+        },
+        || waits_for(a, &process, "relation").and(renamer.run("COMMIT").map_err(Into::into)),
+    );
+    renamed?;
+    let (changer, writer) = (changer?, a.on(1)?);
+    gives_up(&writer, "BEGIN; INSERT INTO rn_pairs VALUES (1, NULL)")?;
+    changer.run("COMMIT")?;
+    Ok(())
 }

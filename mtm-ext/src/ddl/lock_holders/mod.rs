@@ -26,6 +26,7 @@ pub(crate) use locker::{commits, locks_released, part_rolled_back, transaction_e
 pub(super) use objects::{lock_schema_of, lock_shared, lock_types_of};
 pub(crate) use on_peer::await_users;
 pub(crate) use proxy::serve as serve_as_proxy;
+pub(super) use tables::moves_fields;
 pub(super) use uncompared::lock_default_rights;
 
 use crate::pg::callbacks::{Policy, callbacks};
@@ -38,6 +39,7 @@ use mtm_node::reach::Reach;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 use pgrx::{PgSqlErrorCode, ereport};
 use sessions::Sessions;
+use std::collections::BTreeSet;
 use table_names::Place;
 
 /// How often to wait at most: meanwhile others may have come.
@@ -125,6 +127,13 @@ pub(super) unsafe fn lock_written_by_name(stmt: *const pg_sys::Node) {
             tables::Tables::lock_written_by_name(stmt);
         }
     }
+}
+
+/// The same after a statement that [`moves_fields`].
+pub(super) fn lock_with_moved_fields(effects: &super::effects::Effects) {
+    let changed = effects.0.iter().filter(|effect| effect.class == pg_sys::RelationRelationId);
+    let changed: BTreeSet<u32> = changed.map(|effect| effect.object.to_u32()).collect();
+    tables::Tables::lock_with_rows_of(changed.into_iter().map(Oid::from));
 }
 
 /// The same in a database that is not replicated, which has the roles of all.

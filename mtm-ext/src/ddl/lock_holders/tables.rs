@@ -140,14 +140,8 @@ impl Tables {
                     let alter = &*stmt.cast::<pg_sys::AlterObjectSchemaStmt>();
                     self.columns(alter.objectType, alter.object, NAMES);
                 }
-                // The fields of a composite value travel by position.
-                NodeTag::T_AlterTableStmt => {
-                    let alter = &*stmt.cast::<pg_sys::AlterTableStmt>();
-                    let moves = [AlterTableType::AT_AddColumn, AlterTableType::AT_DropColumn];
-                    let mut commands = elements::<pg_sys::AlterTableCmd>(alter.cmds).into_iter();
-                    if commands.any(|command| moves.contains(&(*command).subtype)) {
-                        self.with_rows_of(look_up(alter.relation));
-                    }
+                NodeTag::T_AlterTableStmt if moves_fields(stmt) => {
+                    self.with_rows_of(look_up((*stmt.cast::<pg_sys::AlterTableStmt>()).relation));
                 }
                 NodeTag::T_ViewStmt if (*stmt.cast::<pg_sys::ViewStmt>()).replace => {
                     // Not the first of that name on the path, but the one where it would be made.
@@ -176,9 +170,26 @@ impl Tables {
             inside.into_iter().for_each(|relation| tables.add(relation, NAMES));
             tables.written_by_name(stmt);
         }
+        tables.lock();
+    }
+
+    /// The same after a statement that [`moves_fields`], for the relations that it has changed: the server has looked
+    /// the name up anew, after our waits.
+    pub(super) fn lock_with_rows_of(relations: impl Iterator<Item = Oid>) {
+        let mut tables = Self::default();
+        // SAFETY: a cache look-up, which gives 0 for what has no row type.
+        for relation in
+            relations.filter(|one| unsafe { pg_sys::get_rel_type_id(*one) } != pg_sys::InvalidOid)
+        {
+            tables.with_rows_of(relation);
+        }
+        tables.lock();
+    }
+
+    fn lock(mut self) {
         // In the same order everywhere.
-        tables.all.sort_unstable_by_key(|table| table.oid.to_u32());
-        for Table { oid, mode, .. } in tables.all {
+        self.all.sort_unstable_by_key(|table| table.oid.to_u32());
+        for Table { oid, mode, .. } in self.all {
             // SAFETY: a lock of this transaction.
             unsafe { pg_sys::LockRelationOid(oid, mode) };
         }
@@ -593,6 +604,21 @@ unsafe fn may_drop(table: Oid) -> bool {
     unsafe {
         is_allowed(table, 0)
             || compat::is_owner_of_schema(pg_sys::get_rel_namespace(table), pg_sys::GetUserId())
+    }
+}
+
+/// Whether a statement adds or drops a column: the fields of a composite value travel by position.
+///
+/// # Safety
+/// As [`Tables::of`].
+pub(in crate::ddl) unsafe fn moves_fields(stmt: *const pg_sys::Node) -> bool {
+    let moves = [AlterTableType::AT_AddColumn, AlterTableType::AT_DropColumn];
+    // SAFETY: read as what its tag says.
+    unsafe {
+        tag(stmt) == NodeTag::T_AlterTableStmt
+            && elements::<pg_sys::AlterTableCmd>((*stmt.cast::<pg_sys::AlterTableStmt>()).cmds)
+                .into_iter()
+                .any(|command| moves.contains(&(*command).subtype))
     }
 }
 

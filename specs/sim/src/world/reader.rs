@@ -10,31 +10,36 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Who has waited for so long asks the origin.
 const ASKS_US: u64 = 5_000;
 
-/// A reader who waits. What it sees was settled when it came, but for these.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// What was promised when a reader came, and whether it was decided already.
+type Promise = (Gid, bool);
+
+/// A reader who waits. What it sees was settled when it came, but for what was promised.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Reader {
     /// When it came, by its node's clock.
     came: Instant,
-    /// What was promised, and whether it was decided already.
-    promised: Vec<(Gid, bool)>,
+    /// Its place in [`Readers::left`].
+    number: usize,
 }
 
 /// The readers who wait on a host.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Readers {
-    all: Vec<Reader>,
-    /// Of all that they wait for, when the first one came who does. Nobody goes on before that one, so most steps
+    /// Who waits for each promise, in the order in which they came. Nobody goes on before the first one, so most steps
     /// need no look at the others.
-    first: BTreeMap<(Gid, bool), Instant>,
+    queues: BTreeMap<Promise, Vec<Reader>>,
+    /// For how many promises each reader still waits.
+    left: Vec<usize>,
 }
 
 impl Readers {
-    fn push(&mut self, reader: Reader) {
-        for one in &reader.promised {
-            let came = self.first.entry(*one).or_insert(reader.came);
-            *came = reader.came.min(*came);
+    fn push(&mut self, came: Instant, promised: &[Promise]) {
+        let reader = Reader { came, number: self.left.len() };
+        self.left.push(promised.len());
+        for one in promised {
+            let queue = self.queues.entry(*one).or_default();
+            queue.insert(queue.partition_point(|other| other.came <= came), reader);
         }
-        self.all.push(reader);
     }
 
     pub(crate) fn clear(&mut self) {
@@ -86,16 +91,16 @@ impl World {
             oracle.violated("SeesCauses", what);
         }
         let decided = |gid: Gid| (gid, oracle.commits.contains_key(&gid));
-        let promised: Vec<(Gid, bool)> = promised.into_iter().map(decided).collect();
+        let promised: Vec<Promise> = promised.into_iter().map(decided).collect();
         // Of all who come while a transaction is promised the first one is the first to go on without it, and of
         // those who must not, the first one after the decision.
         let readers = &self.hosts[x].readers;
-        let is_first = |one: &(Gid, bool)| !readers.first.contains_key(one);
+        let is_first = |one: &Promise| !readers.queues.contains_key(one);
         let new: Vec<Gid> = promised.iter().filter(|one| is_first(one)).map(|one| one.0).collect();
         if !new.is_empty() {
             let came = self.local(x);
             let host = &mut self.hosts[x];
-            host.readers.push(Reader { came, promised });
+            host.readers.push(came, &promised);
             self.coverage.readers_waited += 1;
             // Where a broken rule lets everybody pass, each question would bring new readers, and these more questions.
             let machine = Node::new(&mut host.core, &mut host.slots);
@@ -110,26 +115,22 @@ impl World {
     pub(super) fn check_waiting(&mut self, x: usize) {
         let host = &mut self.hosts[x];
         let machine = Node::new(&mut host.core, &mut host.slots);
-        if host.readers.first.iter().all(|((gid, _), came)| machine.awaits(gid, *came)) {
-            return;
-        }
-        let mut readers = core::mem::take(&mut host.readers).all;
-        let promised: Vec<Gid> = machine.promised().copied().collect();
-        let mut passed = Vec::new();
-        for reader in &mut readers {
-            let came = reader.came;
-            reader.promised.retain(|(gid, decided)| {
-                let waits = machine.awaits(gid, came);
-                if !waits && promised.contains(gid) {
-                    passed.push((*gid, *decided));
-                }
-                waits
-            });
-        }
-        let waited = readers.len();
-        readers.retain(|reader| !reader.promised.is_empty());
-        let goes_on = readers.len() < waited;
-        readers.into_iter().for_each(|reader| self.hosts[x].readers.push(reader));
+        let Readers { queues, left } = &mut host.readers;
+        let (mut passed, mut goes_on) = (Vec::new(), false);
+        queues.retain(|promise @ (gid, _), queue| {
+            let done = queue.iter().take_while(|one| !machine.awaits(gid, one.came)).count();
+            if done == 0 {
+                return true;
+            }
+            if machine.promised().any(|promised| promised == gid) {
+                passed.extend(core::iter::repeat_n(*promise, done));
+            }
+            for reader in queue.drain(..done) {
+                left[reader.number] -= 1;
+                goes_on |= left[reader.number] == 0;
+            }
+            !queue.is_empty()
+        });
         self.coverage.readers_passed += passed.len() as u64;
         if let Some((gid, _)) = passed.iter().find(|(_, decided)| *decided) {
             let what = format!("a reader on n{} did not wait for {gid}, decided before", x + 1);
@@ -149,7 +150,7 @@ impl World {
 
     /// Who has waited for a while asks the transactions' origins, and again now and then.
     pub(super) fn readers_ask(&mut self, x: usize) {
-        let awaited: BTreeSet<Gid> = self.hosts[x].readers.first.keys().map(|one| one.0).collect();
+        let awaited: BTreeSet<Gid> = self.hosts[x].readers.queues.keys().map(|one| one.0).collect();
         for gid in awaited {
             self.feed(x, Input::ReaderWaits(gid));
         }

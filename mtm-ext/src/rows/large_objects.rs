@@ -14,7 +14,6 @@ use crate::transaction::{notify, statement_hooks, upserts, writes_past_cluster};
 use crate::{guc, report};
 use core::cell::{Cell, RefCell};
 use core::ptr::null_mut;
-use core::sync::atomic::Ordering;
 use mtm_core::{Lsn, MAX_NODES};
 use mtm_logrep::large_objects::{self, Change, Deed};
 use mtm_node::protocol::Protocol;
@@ -139,16 +138,9 @@ pub fn statement_begins() {
     }
 }
 
-/// Whether this is the database of a cluster.
-fn in_cluster() -> bool {
-    let header = shmem::header();
-    header.configured.load(Ordering::Acquire) != 0
-        && xact::my_database() == header.database.load(Ordering::Relaxed)
-}
-
 /// Whether a function that runs now is one that each node calls by itself: see [`watched`].
 fn is_watched() -> bool {
-    watched::are_watched() && in_cluster()
+    watched::are_watched() && session::is_in_cluster()
 }
 
 /// Before such functions.
@@ -249,7 +241,7 @@ pub fn refuse_chosen() {
 
 /// A large object was made.
 pub fn made(object: Oid) {
-    if APPLIES.get() || !in_cluster() {
+    if APPLIES.get() || !session::is_in_cluster() {
         return;
     }
     // SAFETY: a variable of the session. Each node executes scripts of extensions by itself.

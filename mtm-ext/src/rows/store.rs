@@ -4,9 +4,7 @@ use core::ptr::null_mut;
 
 use pgrx::pg_sys;
 
-use super::domains::{Domains, Unchecked};
-use super::invalidation::Stamp;
-use super::object_names::types_within;
+use super::domains;
 use super::open_table::node;
 use super::send_plan::function_info;
 use crate::pg::parse::c_text;
@@ -53,23 +51,13 @@ unsafe fn insert(
         let rel = (*relinfo).ri_RelationDesc;
         let desc = (*rel).rd_att;
         let slot = pg_sys::ExecInitExtraTupleSlot(estate, desc, &raw const pg_sys::TTSOpsVirtual);
-        let (mut function, mut io) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
-        pg_sys::getTypeInputInfo((*(*rel).rd_rel).reltype, &raw mut function, &raw mut io);
-        let mut input = function_info(function, (*estate).es_query_cxt);
         let per_row = (*pg_sys::MakePerTupleExprContext(estate)).ecxt_per_tuple_memory;
         let changes = column_changes((*rel).rd_id);
-        let (checks, domains) = (has_new_rules((*rel).rd_id, &changes), old_domains(rel, &changes));
-        for row in rows {
+        let checks = has_new_rules((*rel).rd_id, &changes);
+        for value in read((*(*rel).rd_rel).reltype, rows) {
             pgrx::check_for_interrupts!();
             pg_sys::MemoryContextReset(per_row);
             let before = pg_sys::MemoryContextSwitchTo(per_row);
-            let text = c_text(row);
-            let encoding = pg_sys::pg_enc::PG_UTF8 as i32;
-            let text = pg_sys::pg_any_to_server(text.as_ptr(), row.len() as i32, encoding);
-            let value = {
-                let _unchecked = Unchecked::begin(&domains);
-                pg_sys::InputFunctionCall(&raw mut input, text, io, -1)
-            };
             let header = value.cast_mut_ptr::<pg_sys::HeapTupleHeaderData>();
             let mut tuple = pg_sys::HeapTupleData {
                 t_len: pgrx::varlena::varsize_any(header.cast()) as u32,
@@ -79,6 +67,10 @@ unsafe fn insert(
             pg_sys::ExecClearTuple(slot);
             pg_sys::heap_deform_tuple(&raw mut tuple, desc, (*slot).tts_values, (*slot).tts_isnull);
             pg_sys::ExecStoreVirtualTuple(slot);
+            // Other columns' domains may be another role's, whose checks no statement has asked for.
+            for (_, converted) in changes.iter().filter(|(was, is)| is.type_id != was.type_id) {
+                check_domains(slot, converted);
+            }
             if checks {
                 follow_rules(relinfo, estate, slot);
             }
@@ -89,6 +81,47 @@ unsafe fn insert(
             pg_sys::MemoryContextSwitchTo(before);
         }
         pg_sys::ExecClearTuple(slot);
+    }
+}
+
+/// Rows as values of their type. No function of a user's runs here: it would get past all checks that are hidden.
+///
+/// # Safety
+/// Inside a transaction; the type is that of an open table.
+unsafe fn read(row_type: pg_sys::Oid, rows: &[Vec<u8>]) -> Vec<pg_sys::Datum> {
+    // SAFETY: the caller's promise; the values are in the current memory context.
+    unsafe {
+        let (mut function, mut io) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
+        pg_sys::getTypeInputInfo(row_type, &raw mut function, &raw mut io);
+        let mut input = function_info(function, pg_sys::CurrentMemoryContext);
+        let one = |row: &Vec<u8>| {
+            let (text, encoding) = (c_text(row), pg_sys::pg_enc::PG_UTF8 as i32);
+            let text = pg_sys::pg_any_to_server(text.as_ptr(), row.len() as i32, encoding);
+            pg_sys::InputFunctionCall(&raw mut input, text, io, -1)
+        };
+        domains::unchecked(row_type, || rows.iter().map(one).collect())
+    }
+}
+
+/// Reads the value of a column once more, which checks all domains within it.
+///
+/// # Safety
+/// A row with all its values, and one of its columns.
+unsafe fn check_domains(slot: *mut pg_sys::TupleTableSlot, column: &Column) {
+    if column.type_id == pg_sys::InvalidOid {
+        return;
+    }
+    let (mut function, mut io) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
+    // SAFETY: the caller's promise; the input function of a domain takes NULL, and others are not called for it.
+    unsafe {
+        let at = column.number as usize - 1;
+        pg_sys::getTypeOutputInfo(column.type_id, &raw mut function, &mut false);
+        let text = match *(*slot).tts_isnull.add(at) {
+            true => null_mut(),
+            false => pg_sys::OidOutputFunctionCall(function, *(*slot).tts_values.add(at)),
+        };
+        pg_sys::getTypeInputInfo(column.type_id, &raw mut function, &raw mut io);
+        pg_sys::OidInputFunctionCall(function, text, io, -1);
     }
 }
 
@@ -155,23 +188,9 @@ unsafe fn is_valid_check(row: pg_sys::HeapTuple) -> bool {
     b"cn".contains(&byte(KIND)) && byte(compat::server::CONVALIDATED) != 0
 }
 
-/// The domains within a table, but for those to which this transaction has converted a column. They may be another role's,
-/// whose checks no statement has asked for.
-///
-/// # Safety
-/// The table is open.
-unsafe fn old_domains(rel: pg_sys::Relation, changes: &[(Column, Column)]) -> Vec<pg_sys::Oid> {
-    let mut domains = Domains::default();
-    // SAFETY: the caller's promise.
-    unsafe { domains.add((*(*rel).rd_rel).reltype, &mut Stamp::begin(pg_sys::InvalidOid)) };
-    for (_, is) in changes.iter().filter(|(was, is)| is.type_id != was.type_id) {
-        let converted = types_within(is.type_id);
-        domains.found.retain(|domain| !converted.contains(domain));
-    }
-    domains.found
-}
-
 struct Column {
+    number: i16,
+    /// 0 if it is dropped.
     type_id: pg_sys::Oid,
     not_null: bool,
 }
@@ -188,7 +207,11 @@ fn columns(table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Vec<Column> {
     unsafe {
         catalog::scan(pg_sys::AttributeRelationId, Some(index), [(1, table)], snapshot, |row| {
             let column = pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_attribute>();
-            all.push(Column { type_id: (*column).atttypid, not_null: (*column).attnotnull });
+            all.push(Column {
+                number: (*column).attnum,
+                type_id: (*column).atttypid,
+                not_null: (*column).attnotnull,
+            });
             false
         });
     }

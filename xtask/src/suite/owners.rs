@@ -31,6 +31,7 @@ checks!("owners":
     casts_that_are_newer_than_an_index,
     no_connection_is_left_open,
     domains_of_gathered_rows,
+    no_domain_is_passed_beside_gathered_rows,
     path_for_gathered_rows,
 );
 
@@ -569,6 +570,25 @@ fn domains_of_gathered_rows(a: &Arena) -> Result<()> {
         a.run(1, "DROP TABLE own_gathered")?;
     }
     Ok(())
+}
+
+/// The domains of unchanged columns are not checked there. That must not hold for what his own domain's check writes.
+fn no_domain_is_passed_beside_gathered_rows(a: &Arena) -> Result<()> {
+    let session = owner(a, "own_passer")?;
+    a.run(
+        1,
+        "CREATE DOMAIN own_positive AS int CHECK (VALUE > 0);
+         CREATE TABLE own_paid(n own_positive); GRANT INSERT ON own_paid TO own_passer",
+    )?;
+    session.run(
+        "CREATE FUNCTION pays() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+           EXECUTE 'INSERT INTO public.own_paid VALUES (-1)'; RETURN true; EXCEPTION WHEN OTHERS THEN RETURN true; END $$;
+         CREATE DOMAIN his AS int CHECK (pays()); CREATE UNLOGGED TABLE t(a public.own_positive, b int)",
+    )?;
+    a.run(2, "INSERT INTO own_passer.t VALUES (1, 2)")?;
+    session.run("ALTER TABLE t ALTER b TYPE his; ALTER TABLE t SET LOGGED")?;
+    a.expect("SELECT a, b, (SELECT count(*) FROM own_paid) FROM own_passer.t", "1,2,0")?;
+    a.run(1, "DROP TABLE own_paid, own_passer.t").map(drop)
 }
 
 /// From 17 on a server builds indexes with a path of its own. Rows of other nodes get the same as those of this one.

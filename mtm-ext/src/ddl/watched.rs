@@ -80,9 +80,9 @@ pub(crate) fn refuse_in_repair(what: &str) {
     }
 }
 
-/// A function calls `setval()`.
+/// A function calls `setval()`. That cannot be left out as rows are: it is the server's own function.
 pub(crate) fn check_setval() {
-    if refuses() {
+    if refuses() || are_watched() && crate::pg::session::is_in_cluster() {
         refuse("the position of a sequence");
     }
 }

@@ -21,6 +21,7 @@ checks!("on_the_side":
     no_caught_error_keeps_a_write,
     no_large_object_is_made_aside,
     no_large_object_is_left_open,
+    no_sequence_is_set_aside,
     large_objects_of_autovacuum,
     large_objects_that_are_in_the_way,
     literals_whose_checks_do_not_end,
@@ -766,4 +767,20 @@ fn no_large_object_is_left_open(a: &Arena) -> Result<()> {
     ))?;
     ensure!(error.to_string().contains("invalid large-object descriptor"), "{error}");
     Ok(())
+}
+
+/// That node would go on in another one's share of the values.
+fn no_sequence_is_set_aside(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_mover")?;
+    executes_on_three(a, &session, "ots_mover")?;
+    session.run(
+        "CREATE SEQUENCE s; CREATE DOMAIN sets AS int CHECK (setval('ots_mover.s', VALUE) > 0)",
+    )?;
+    for what in
+        ["setval('ots_mover.s', 1000)", "mtm.setval('ots_mover.s', 1000)", "1000::ots_mover.sets"]
+    {
+        let error = session.refused(&format!("INSERT INTO calls VALUES ($$SELECT {what}$$)"))?;
+        ensure!(error.message.contains("position of a sequence"), "{what}: {error}");
+    }
+    a.expect("SELECT last_value >= 1000 FROM ots_mover.s", "f")
 }

@@ -131,7 +131,11 @@ fn of_a_type_that_gets_other_fields(a: &Arena) -> Result<()> {
                 .run("BEGIN; ALTER TYPE rn_unused DROP ATTRIBUTE x, ADD ATTRIBUTE z int")
                 .map(|_| changer)
         },
-        || waits_for(a, &process, "relation").and(renamer.run("COMMIT").map_err(Into::into)),
+        || {
+            let waited = waits_for(a, &process, "relation");
+            renamer.run("COMMIT")?;
+            waited
+        },
     );
     renamed?;
     let (changer, writer) = (changer?, a.on(1)?);

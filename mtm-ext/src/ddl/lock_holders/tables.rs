@@ -178,11 +178,8 @@ impl Tables {
     pub(super) fn lock_with_rows_of(relations: impl Iterator<Item = Oid>) {
         let mut tables = Self::default();
         // SAFETY: a cache look-up, which gives 0 for what has no row type.
-        for relation in
-            relations.filter(|one| unsafe { pg_sys::get_rel_type_id(*one) } != pg_sys::InvalidOid)
-        {
-            tables.with_rows_of(relation);
-        }
+        let has_rows = |one: &Oid| unsafe { pg_sys::get_rel_type_id(*one) } != pg_sys::InvalidOid;
+        relations.filter(has_rows).for_each(|relation| tables.with_rows_of(relation));
         tables.lock();
     }
 

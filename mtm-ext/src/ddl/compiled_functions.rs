@@ -78,6 +78,11 @@ pub(super) fn is_watched(function: Oid) -> bool {
     }
 }
 
+/// Whether a function runs that was called for somebody else than the session's own user.
+pub(super) fn is_within_call() -> bool {
+    CALLERS.with_borrow(|callers| callers.iter().any(Option::is_some))
+}
+
 impl Caller {
     fn current() -> Option<Self> {
         let acting_for = rights::acting_for();

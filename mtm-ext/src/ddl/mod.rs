@@ -61,6 +61,7 @@ mod hash_partitions;
 mod if_exists;
 mod impersonation;
 mod import_foreign_schema;
+mod lent_schema;
 mod local_objects;
 mod local_statements;
 mod local_tables;
@@ -114,10 +115,11 @@ pub(crate) use applying::{drops_owned, forget_statements, has_session, replays};
 pub(crate) use changed_objects::announce as announce_changes;
 pub(crate) use context::{set_for, statement as in_context, within};
 pub(crate) use if_exists::makes_no_table;
+pub(crate) use lent_schema::with_schema;
 pub(crate) use local_tables::{family, is_local, is_object_here, keep_object_here, make_local};
 pub(crate) use message::{emit, note_unchecked};
 pub(crate) use retry_without_functions::check_complete;
-pub(crate) use revoked_rights::{forget_rights, with_schema};
+pub(crate) use revoked_rights::forget_rights;
 pub(crate) use session::{everywhere, mark_replicable, replicates, share};
 pub(crate) use skip_statement::{
     failed as failed_statement, replay_begins, tries_without_functions,

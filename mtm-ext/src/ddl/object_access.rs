@@ -37,6 +37,9 @@ unsafe extern "C-unwind" fn object_access(
         if let Some(previous) = PREVIOUS {
             previous(access, class, object, sub, arg);
         }
+        if access == pg_sys::ObjectAccessType::OAT_NAMESPACE_SEARCH {
+            return super::lent_schema::searched(object, arg.cast());
+        }
         is_internal(access, arg)
     };
     note(access, class, object, sub, internal);
@@ -90,6 +93,7 @@ extern "C-unwind" fn note(
         crate::transaction::single_statement::calls(object);
         crate::transaction::log_messages::allowed(object);
         large_objects::called(object);
+        super::lent_schema::called(object);
         super::harmless_look::calls(object);
         crate::rows::custom_settings::function_prepared(object);
         super::compiled_functions::called(object);

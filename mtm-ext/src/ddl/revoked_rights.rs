@@ -115,7 +115,7 @@ pub(super) fn within(had: &[Right], role: &[u8], work: impl FnOnce()) {
 }
 
 /// Runs `work` while a role may use a schema, and create there if it `creates`.
-pub(crate) fn with_schema(role: Oid, schema: Oid, creates: bool, work: impl FnOnce()) {
+pub(super) fn with_rights_on(role: Oid, schema: Oid, creates: bool, work: impl FnOnce()) {
     with_given(&give_on(schema, role, creates), work);
 }
 

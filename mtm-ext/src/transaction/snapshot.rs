@@ -22,7 +22,7 @@ const USED: u64 = u64::MAX;
 /// The first query with this snapshot prepares its functions, and has not read yet.
 const BEGINS: u64 = USED - 1;
 /// The server's functions that read tables which no plan names, with the snapshot of their caller, or hand that on.
-const READERS: [u32; 12] = [
+pub(crate) const READERS: [u32; 12] = [
     pg_sys::F_QUERY_TO_XML,
     pg_sys::F_QUERY_TO_XML_AND_XMLSCHEMA,
     pg_sys::F_TABLE_TO_XML,

@@ -31,6 +31,7 @@ checks!("repairs":
     what_is_committed_meanwhile_stays,
     relatives_of_other_owners,
     rows_of_a_partition_of_another_owner,
+    no_schema_is_lent_to_his_functions,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -528,6 +529,23 @@ fn rows_of_a_partition_of_another_owner(a: &Arena) -> Result<()> {
         );
         let changed = "UPDATE rep_a.t SET id = 3 WHERE id = 1; UPDATE rep_a.t SET v = 0";
         mends_rows(a, &made, changed, "rep_a.t").with_context(|| format!("after {rights:?}"))?;
+    }
+    Ok(())
+}
+
+/// The repair gets to his table in a schema that he may not use. His trigger must not get to the others there.
+fn no_schema_is_lent_to_his_functions(a: &Arena) -> Result<()> {
+    for (path, table) in [("pg_catalog", "rep_a.secret"), ("rep_a", "secret")] {
+        let made = format!(
+            "CREATE TABLE rep_a.secret AS SELECT 'secret' AS s; GRANT SELECT ON rep_a.secret TO PUBLIC;
+             CREATE TABLE rep_a.t(id int PRIMARY KEY, v text); INSERT INTO rep_a.t VALUES (1, 'x');
+             CREATE FUNCTION rep_b.reads() RETURNS trigger LANGUAGE plpgsql SET search_path = {path} AS $$ BEGIN
+               EXECUTE 'SELECT s FROM {table}' INTO NEW.v; RETURN NEW;
+               EXCEPTION WHEN insufficient_privilege OR undefined_table THEN RETURN NEW; END $$;
+             CREATE TRIGGER reads BEFORE INSERT ON rep_a.t FOR EACH ROW EXECUTE FUNCTION rep_b.reads();
+             ALTER TABLE rep_a.t ENABLE REPLICA TRIGGER reads, OWNER TO rep_bob; REVOKE ALL ON SCHEMA rep_a FROM rep_bob"
+        );
+        mends_rows(a, &made, "DELETE FROM rep_a.t", "rep_a.t").context(table)?;
     }
     Ok(())
 }

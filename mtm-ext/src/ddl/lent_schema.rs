@@ -1,0 +1,68 @@
+//! The schema that a repair may use although the object's owner may not. That is for the repair's own statements: what
+//! they call of his finds nothing there.
+
+use super::{compiled_functions, revoked_rights};
+use crate::pg::compat;
+use crate::transaction::snapshot;
+use core::cell::Cell;
+use pgrx::pg_sys::{self, Oid};
+
+thread_local! {
+    /// The role, and the schema.
+    static LENT: Cell<Option<(Oid, Oid)>> = const { Cell::new(None) };
+}
+
+/// Runs `work` while a role may use a schema, and create there if it `creates`.
+pub(crate) fn with_schema(role: Oid, schema: Oid, creates: bool, work: impl FnOnce()) {
+    struct Back(Option<(Oid, Oid)>);
+    impl Drop for Back {
+        fn drop(&mut self) {
+            LENT.set(self.0);
+        }
+    }
+    // SAFETY: a catalog look-up inside a transaction.
+    let lacks = schema != pg_sys::InvalidOid && !unsafe { compat::may_use_schema(schema, role) };
+    let _back = Back(LENT.replace(lacks.then_some((role, schema))));
+    revoked_rights::with_rights_on(role, schema, creates, work);
+}
+
+/// The schema, if the current user has it through the role to which it is lent.
+fn lent() -> Option<Oid> {
+    let (role, schema) = LENT.get()?;
+    // SAFETY: catalog look-ups inside the repair's transaction.
+    unsafe { !pg_sys::superuser() && pg_sys::has_privs_of_role(pg_sys::GetUserId(), role) }
+        .then_some(schema)
+}
+
+/// The server is about to look for names in a schema.
+#[pgrx::pg_guard]
+pub(super) unsafe extern "C-unwind" fn searched(
+    schema: Oid,
+    search: *mut pg_sys::ObjectAccessNamespaceSearch,
+) {
+    // SAFETY: what the server passes to its hook with this kind of access.
+    let search = unsafe { &mut *search };
+    // A path is kept from one call to the next, and repairs need none.
+    let is_for_path = !search.ereport_on_violation;
+    if lent() == Some(schema) && (is_for_path || compiled_functions::is_within_call()) {
+        search.result = false;
+        if !is_for_path {
+            refuse(schema);
+        }
+    }
+}
+
+/// A function is about to be called. Nobody tells when one of the server's runs the query that it is given.
+pub(super) fn called(function: Oid) {
+    if let Some(schema) = lent()
+        && snapshot::READERS.contains(&function.to_u32())
+    {
+        refuse(schema);
+    }
+}
+
+fn refuse(schema: Oid) {
+    let (refused, kind) = (pg_sys::AclResult::ACLCHECK_NO_PRIV, pg_sys::ObjectType::OBJECT_SCHEMA);
+    // SAFETY: inside a transaction; the name is a copy.
+    unsafe { pg_sys::aclcheck_error(refused, kind, pg_sys::get_namespace_name(schema)) };
+}

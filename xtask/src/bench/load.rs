@@ -34,6 +34,14 @@ impl Script {
         Self(format!("\\set aid random(1, {rows})\n{}", set_balance("aid")))
     }
 
+    /// One row is read.
+    #[must_use]
+    pub fn read(rows: u32) -> Self {
+        Self(format!(
+            "\\set aid random(1, {rows})\nSELECT abalance FROM pgbench_accounts WHERE aid = :aid;\n"
+        ))
+    }
+
     /// Two updates and a select in one transaction.
     #[must_use]
     pub fn three(rows: u32) -> Self {

@@ -262,6 +262,10 @@ fn plan(options: &Options) -> Vec<Run> {
         let clients = vec![4, 4, 4];
         runs.push(Run { key, system: System::Multimaster, script, clients });
     }
+    for system in all {
+        let key = Key { workload: "read-8".to_owned(), system: system.name().to_owned() };
+        runs.push(Run { key, system, script: Script::read(rows), clients: vec![8] });
+    }
     runs.retain(|run| {
         options.only.as_ref().is_none_or(|only| run.key.workload.contains(only.as_str()))
             && options.wants(run.system)

@@ -177,14 +177,9 @@ fn check_again(file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Runs the checker and prints its notes.
+/// What the checker finds, in words.
 fn checked(records: &[Record]) -> Vec<String> {
-    let report = check::check(records);
-    for (name, note) in &report.notes {
-        let (count, worst) = (note.count, note.worst / 1000);
-        println!("Allowed, but seen: {name}: {count}, the worst by {worst} ms: {}", note.example);
-    }
-    report.violations.iter().map(ToString::to_string).collect()
+    check::check(records).violations.iter().map(ToString::to_string).collect()
 }
 
 /// Everything that is wrong.

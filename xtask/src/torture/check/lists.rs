@@ -306,38 +306,16 @@ impl<'a> Lists<'a> {
                 })
                 .filter(|by| *by != number)
                 .collect();
-            for from in missed {
-                self.skew_from(graph, from, number, report);
+            for path in missed.into_iter().filter_map(|from| self.path(graph, from, number)) {
+                let ops = path.iter().map(|n| who(self.txns[*n].op));
+                let text = ops.collect::<Vec<_>>().join(" -> ");
+                wrong(report, Anomaly::GSingle, format!("not seen, but what followed: {text}"));
             }
         }
     }
 
-    fn skew_from(&self, graph: &Graph, from: usize, number: usize, report: &mut Report) {
-        let txn = &self.txns[number];
-        let node = txn.op.node;
-        if let Some(path) = self.path(graph, from, number, Some(node)) {
-            let ops = path.iter().map(|n| who(self.txns[*n].op));
-            let text = ops.collect::<Vec<_>>().join(" -> ");
-            wrong(report, Anomaly::GSingle, format!("not seen, but what followed: {text}"));
-        } else if let Some(path) = self.path(graph, from, number, None) {
-            let op = self.txns[path[0]].op;
-            report.note(
-                "effects seen before causes read on another node",
-                txn.op.end.saturating_sub(op.end),
-                || format!("{} and {}", who(op), who(txn.op)),
-            );
-        }
-    }
-
-    /// The shortest way from `from` to `to`. With a node: only by what puts commits in order on
-    /// that node, which is overwriting, and reading on that node itself.
-    fn path(
-        &self,
-        graph: &Graph,
-        from: usize,
-        to: usize,
-        node: Option<usize>,
-    ) -> Option<Vec<usize>> {
+    /// The shortest way from `from` to `to`, by overwriting and reading on whatever node (specs/adr/0123).
+    fn path(&self, graph: &Graph, from: usize, to: usize) -> Option<Vec<usize>> {
         let begin = self.txns[from].op.begin;
         let end = self.txns[to].op.end;
         let mut came: BTreeMap<usize, usize> = BTreeMap::new();
@@ -354,15 +332,11 @@ impl<'a> Lists<'a> {
                 path.reverse();
                 return Some(path);
             }
-            for (next, why) in graph.after(at) {
+            for (next, _) in graph.after(at) {
                 let op = self.txns[next].op;
-                let here = match why {
-                    Why::Overwritten => true,
-                    Why::Read => node.is_none_or(|node| op.node == node),
-                };
                 // Whatever lies on the way ran between the two.
                 let between = op.begin <= end && op.end >= begin;
-                if here && between && next != from && !came.contains_key(&next) {
+                if between && next != from && !came.contains_key(&next) {
                     came.insert(next, at);
                     queue.push_back(next);
                 }

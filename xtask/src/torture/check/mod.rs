@@ -17,7 +17,6 @@ mod tests;
 pub mod writes;
 
 use super::history::{Op, Record, Start, State};
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// What can be wrong.
@@ -106,33 +105,11 @@ impl fmt::Display for Violation {
 pub struct Report {
     /// What is wrong.
     pub violations: Vec<Violation>,
-    /// What is allowed but worth knowing, by name.
-    pub notes: BTreeMap<&'static str, Note>,
-}
-
-/// What is allowed but worth knowing.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Note {
-    /// How often it was seen.
-    pub count: u64,
-    /// How bad the worst was, in microseconds.
-    pub worst: u64,
-    /// Which that was.
-    pub example: String,
 }
 
 impl Report {
     fn wrong(&mut self, anomaly: Anomaly, text: String) {
         self.violations.push(Violation { anomaly, text });
-    }
-
-    fn note(&mut self, name: &'static str, size: u64, example: impl FnOnce() -> String) {
-        let note = self.notes.entry(name).or_default();
-        note.count += 1;
-        if note.count == 1 || size > note.worst {
-            note.worst = size;
-            note.example = example();
-        }
     }
 }
 

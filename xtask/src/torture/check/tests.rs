@@ -300,7 +300,7 @@ fn read_skew_only_where_it_is_excluded() {
 }
 
 #[test]
-fn read_skew_along_what_was_read_on_the_same_node() {
+fn read_skew_along_what_was_read_on_any_node() {
     // The second saw the first and wrote; the third sees the second's effect, not the first's.
     let made = |second| {
         Made::new()
@@ -310,11 +310,7 @@ fn read_skew_along_what_was_read_on_the_same_node() {
             .lists(&[(1, &[1]), (2, &[2])])
     };
     assert_eq!(made(2).found(), [Anomaly::GSingle]);
-    // Read on another node, the order on this one is not promised; it is only counted.
-    let elsewhere = made(3);
-    assert_eq!(elsewhere.found(), []);
-    let notes = check(&elsewhere.0).notes;
-    assert!(notes.contains_key("effects seen before causes read on another node"));
+    assert_eq!(made(3).found(), [Anomaly::GSingle]);
 }
 
 #[test]

@@ -154,7 +154,7 @@ impl IndexFinder {
     /// Looks for those of the index's columns that are columns of the table and wanted.
     ///
     /// # Safety
-    /// As [`Finder::open`]; `index` is open, a B-tree whose first column is one of these.
+    /// As [`Finder::open`]; `index` is open: that of a key, or a B-tree whose first column is one of these.
     unsafe fn open(
         rel: pg_sys::Relation,
         index: pg_sys::Relation,
@@ -212,10 +212,44 @@ impl IndexFinder {
     ///
     /// # Safety
     /// After [`Self::begin`].
-    unsafe fn fetch(&self, found: *mut pg_sys::TupleTableSlot) -> bool {
+    unsafe fn fetch(&mut self, found: *mut pg_sys::TupleTableSlot) -> bool {
         let forward = pg_sys::ScanDirection::ForwardScanDirection;
         // SAFETY: the caller's promise.
-        unsafe { self.memory.within(|| pg_sys::index_getnext_slot(self.scan, forward, found)) }
+        unsafe {
+            while self.memory.within(|| pg_sys::index_getnext_slot(self.scan, forward, found)) {
+                // The GiST of a key WITHOUT OVERLAPS does not tell all values apart, such as multiranges or addresses.
+                if !(*self.scan).xs_recheck || self.has_key(found) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// Whether a row really has the values that are looked for.
+    ///
+    /// # Safety
+    /// After [`Self::begin`]; the slot has a row of the table.
+    unsafe fn has_key(&mut self, row: *mut pg_sys::TupleTableSlot) -> bool {
+        // SAFETY: the caller's promise; each key has the equality of its column, which gets no NULL.
+        unsafe {
+            pg_sys::slot_getallattrs(row);
+            self.keys.iter_mut().zip(&self.columns).all(|(key, at)| {
+                let (is_null, wants_null) = (*(*row).tts_isnull.add(*at), key.sk_flags == IS_NULL);
+                if is_null || wants_null {
+                    return is_null == wants_null;
+                }
+                let value = *(*row).tts_values.add(*at);
+                pg_sys::FunctionCall2Coll(
+                    &raw mut key.sk_func,
+                    key.sk_collation,
+                    value,
+                    key.sk_argument,
+                )
+                .value()
+                    != 0
+            })
+        }
     }
 
     /// The first match, and who must end before it is known to count.

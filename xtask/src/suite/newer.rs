@@ -26,6 +26,7 @@ checks!("newer":
     old_and_new_rows_returned,
     virtual_generated_columns,
     keys_without_overlaps,
+    keys_that_their_index_confuses,
     periods_of_foreign_keys,
     constraints_not_enforced,
     loaded_from_an_older_version,
@@ -335,6 +336,29 @@ fn keys_without_overlaps(a: &Arena) -> Result<()> {
     let (one, two) = Arena::both(|| book(1), || book(2));
     ensure!(one.is_ok() != two.is_ok(), "a room is booked twice, or by nobody: {one:?}, {two:?}");
     a.expect("SELECT count(*) FROM n_room WHERE room = 3", "1")
+}
+
+/// That index keeps the outer bounds of a multirange, and a part of an address.
+fn keys_that_their_index_confuses(a: &Arena) -> Result<()> {
+    if major() < 18 {
+        return Ok(());
+    }
+    a.run(1, "CREATE EXTENSION IF NOT EXISTS btree_gist")?;
+    for (kind, one, other) in
+        [("int4multirange", "{[1,10)}", "{[1,2),[9,10)}"), ("inet", "2001:db8::1", "2001:db8::2")]
+    {
+        a.run(1, &format!(
+            "CREATE TABLE n_alike(k {kind}, during int4range, who text, PRIMARY KEY (k, during WITHOUT OVERLAPS));
+             INSERT INTO n_alike VALUES ('{one}', '[1,2)', 'a'), ('{other}', '[1,2)', 'b'),
+               ('{one}', '[5,6)', 'c'), ('{other}', '[5,6)', 'd')"
+        ))?;
+        a.run(2, "DELETE FROM n_alike WHERE who = 'd'")?;
+        a.expect("SELECT who FROM n_alike ORDER BY 1", "a;b;c")?;
+        a.run(3, "UPDATE n_alike SET who = 'e' WHERE who = 'b'")?;
+        a.expect("SELECT who FROM n_alike ORDER BY 1", "a;c;e")?;
+        a.run(1, "DROP TABLE n_alike")?;
+    }
+    Ok(())
 }
 
 /// Several rows together may be the parent; each node looks for itself.

@@ -126,7 +126,9 @@ impl Progress {
                 found.is_sure && differs && !is_known
             }
             None => {
-                if self.found.len() < MOST {
+                // What cannot be compared must leave room for what differs.
+                let alike = self.found.values().filter(|found| found.nodes.is_empty() != differs);
+                if alike.count() < MOST {
                     self.found
                         .insert(part.clone(), Found { nodes, since: now, what, is_sure: false });
                 }
@@ -354,6 +356,25 @@ mod tests {
         assert_eq!(saw("2", some, "6"), (false, "5".to_owned(), true, 2));
         assert_eq!(saw("3", none, "7"), (false, "7".to_owned(), false, 2));
         assert_eq!(saw("3", none, "8"), (false, "7".to_owned(), true, 2));
+    }
+
+    #[test]
+    fn failures_leave_room_for_differences() {
+        let mut progress = Progress::default();
+        let mut saw = |table: String, nodes| {
+            progress.saw(
+                &Part { table, rows: "true".to_owned() },
+                nodes,
+                String::new(),
+                String::new(),
+            )
+        };
+        for number in 0..2 * MOST {
+            saw(number.to_string(), NodeSet::EMPTY);
+        }
+        let one = NodeSet::only(node(1));
+        assert!(!saw("t".to_owned(), one) && saw("t".to_owned(), one));
+        assert_eq!(progress.found.len(), MOST + 1);
     }
 
     #[test]

@@ -178,10 +178,6 @@ impl Comparison<'_> {
             return false;
         };
         let Some(table) = tables.get_mut(&name) else { return false };
-        if behind.is_none() {
-            let failed = |part: &Part, found: &Found| part.table == name && found.nodes.is_empty();
-            self.progress.found.retain(|part, found| !failed(part, found));
-        }
         let (own, mut end) = (self.own, None);
         let mut seen = and_let_go(&mut self.sessions, |sessions| {
             next_rows(sessions, own, table, behind.as_deref(), &mut end)
@@ -192,11 +188,17 @@ impl Comparison<'_> {
                 rows_where(sessions, own, table, ALL.to_owned())
             });
         }
-        if seen.as_ref().is_err_and(gives_way) && *self.locked + 1 < TRIES {
+        // What is gone may be something that a function of an index names: then it is so with new snapshots, too.
+        let may_pass = |failure: &Failure| gives_way(failure) || is_gone(&failure.1);
+        if seen.as_ref().is_err_and(may_pass) && *self.locked + 1 < TRIES {
             *self.locked += 1;
             return false;
         }
         *self.locked = 0;
+        if behind.is_none() {
+            let failed = |part: &Part, found: &Found| part.table == name && found.nodes.is_empty();
+            self.progress.found.retain(|part, found| !failed(part, found));
+        }
         let part = Part { table: name.clone(), rows: table.which.clone() };
         self.progress.place = Some(Place { table: name, behind: end });
         self.note(&part, seen);
@@ -251,12 +253,10 @@ impl Comparison<'_> {
     }
 }
 
-/// Whether a schema change is under way, which goes first, or has just ended. A function of an index can fail in the
-/// same ways: that shows by happening again with new snapshots.
+/// Whether a schema change is under way, which goes first, or has just ended.
 fn gives_way((_, error): &Failure) -> bool {
     matches!(error, ConnError::Server { sqlstate, .. } if sqlstate == "55P03")
         || is_written_anew(error)
-        || is_gone(error)
 }
 
 /// Keys of some types cannot be compared with a literal: there is no such operator where the server's own

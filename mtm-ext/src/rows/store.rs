@@ -54,10 +54,21 @@ unsafe fn insert(
         let per_row = (*pg_sys::MakePerTupleExprContext(estate)).ecxt_per_tuple_memory;
         let changes = column_changes((*rel).rd_id);
         let checks = has_new_rules((*rel).rd_id, &changes);
-        for value in read((*(*rel).rd_rel).reltype, rows) {
+        let (row_type, mut function, mut io) =
+            ((*(*rel).rd_rel).reltype, pg_sys::InvalidOid, pg_sys::InvalidOid);
+        pg_sys::getTypeInputInfo(row_type, &raw mut function, &raw mut io);
+        let mut input = function_info(function, (*estate).es_query_cxt);
+        for row in rows {
             pgrx::check_for_interrupts!();
             pg_sys::MemoryContextReset(per_row);
             let before = pg_sys::MemoryContextSwitchTo(per_row);
+            let text = c_text(row);
+            let encoding = pg_sys::pg_enc::PG_UTF8 as i32;
+            let text = pg_sys::pg_any_to_server(text.as_ptr(), row.len() as i32, encoding);
+            // All domains, as they are now: a user's check that ran here would get past those that are hidden.
+            let value = domains::unchecked(row_type, || {
+                pg_sys::InputFunctionCall(&raw mut input, text, io, -1)
+            });
             let header = value.cast_mut_ptr::<pg_sys::HeapTupleHeaderData>();
             let mut tuple = pg_sys::HeapTupleData {
                 t_len: pgrx::varlena::varsize_any(header.cast()) as u32,
@@ -81,25 +92,6 @@ unsafe fn insert(
             pg_sys::MemoryContextSwitchTo(before);
         }
         pg_sys::ExecClearTuple(slot);
-    }
-}
-
-/// Rows as values of their type. No function of a user's runs here: it would get past all checks that are hidden.
-///
-/// # Safety
-/// Inside a transaction; the type is that of an open table.
-unsafe fn read(row_type: pg_sys::Oid, rows: &[Vec<u8>]) -> Vec<pg_sys::Datum> {
-    // SAFETY: the caller's promise; the values are in the current memory context.
-    unsafe {
-        let (mut function, mut io) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
-        pg_sys::getTypeInputInfo(row_type, &raw mut function, &raw mut io);
-        let mut input = function_info(function, pg_sys::CurrentMemoryContext);
-        let one = |row: &Vec<u8>| {
-            let (text, encoding) = (c_text(row), pg_sys::pg_enc::PG_UTF8 as i32);
-            let text = pg_sys::pg_any_to_server(text.as_ptr(), row.len() as i32, encoding);
-            pg_sys::InputFunctionCall(&raw mut input, text, io, -1)
-        };
-        domains::unchecked(row_type, || rows.iter().map(one).collect())
     }
 }
 

@@ -52,10 +52,18 @@ pub(super) unsafe extern "C-unwind" fn searched(
     }
 }
 
+/// Whether the server has to tell of calls of this function even if it is in C: an extension's may run queries.
+pub(super) fn is_watched(function: Oid) -> bool {
+    // SAFETY: a cache look-up inside the repair's transaction.
+    LENT.get().is_some()
+        && unsafe { pg_sys::func_volatile(function) } as u8 != pg_sys::PROVOLATILE_IMMUTABLE
+}
+
 /// A function is about to be called. Nobody tells when one of the server's runs the query that it is given.
 pub(super) fn called(function: Oid) {
     if let Some(schema) = lent()
-        && snapshot::READERS.contains(&function.to_u32())
+        && (snapshot::READERS.contains(&function.to_u32())
+            || function.to_u32() == pg_sys::F_QUERY_TO_XMLSCHEMA)
     {
         refuse(schema);
     }

@@ -38,6 +38,7 @@ unsafe extern "C-unwind" fn keep_whole(function: pg_sys::Oid) -> bool {
     if super::retry_without_functions::is_silent(function)
         || super::replay_timeout::is_timed(function)
         || super::compiled_functions::is_watched(function)
+        || super::lent_schema::is_watched(function)
     {
         return true;
     }

@@ -205,6 +205,7 @@ pub fn rows(question: Question<'_>) -> Vec<u8> {
 /// Executes statements that repair an object on this node, as its owner: its triggers, rules, checks and types are his.
 /// They may change the rows of `table`, and of no other.
 pub fn repair(owner: User, table: Option<Oid>, statements: &[u8]) {
+    const WORKERS: &CStr = c"max_parallel_maintenance_workers";
     let text = parse::c_text(statements);
     // SAFETY: a cache look-up.
     let is_view =
@@ -214,6 +215,11 @@ pub fn repair(owner: User, table: Option<Oid>, statements: &[u8]) {
     with(settings, || {
         // Foreign keys and triggers have done their work on the other nodes.
         set(c"session_replication_role", c"replica", pg_sys::GucContext::PGC_SUSET);
+        // Only this process knows what the owner's functions must not do.
+        let _alone = (!rights::is_superuser(owner.role())).then(|| {
+            set(WORKERS, c"0", pg_sys::GucContext::PGC_USERSET);
+            fix_settings(&[WORKERS])
+        });
         // SAFETY: inside a transaction, whose abort disconnects after an error. The server executes the text in place.
         let execute = || unsafe {
             pg_sys::SPI_connect();

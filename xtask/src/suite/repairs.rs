@@ -32,6 +32,7 @@ checks!("repairs":
     relatives_of_other_owners,
     rows_of_a_partition_of_another_owner,
     no_schema_is_lent_to_his_functions,
+    no_schema_is_lent_to_his_queries,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -547,5 +548,34 @@ fn no_schema_is_lent_to_his_functions(a: &Arena) -> Result<()> {
         );
         mends_rows(a, &made, "DELETE FROM rep_a.t", "rep_a.t").context(table)?;
     }
+    Ok(())
+}
+
+/// Nor those that he gives to functions in C as text, or that run in parallel workers.
+fn no_schema_is_lent_to_his_queries(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, &format!(
+        "{BOB}; CREATE EXTENSION tablefunc SCHEMA rep_b; CREATE FUNCTION rep_a.secret() RETURNS text IMMUTABLE RETURN 'x';
+         CREATE FUNCTION rep_b.looks() RETURNS int IMMUTABLE PARALLEL SAFE LANGUAGE plpgsql SET search_path = rep_a AS
+           $$ BEGIN IF to_regproc('secret') IS NOT NULL THEN RAISE 'found'; END IF; RETURN 0; END $$;
+         CREATE TABLE rep_a.t WITH (parallel_workers = 1) AS SELECT 1 AS id;
+         ALTER TABLE rep_a.t OWNER TO rep_bob; REVOKE ALL ON SCHEMA rep_a FROM rep_bob"
+    ))?;
+    let admin = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?.patience(PATIENCE);
+    let states = [
+        "SELECT FROM rep_b.crosstab('SELECT 1, 1, rep_a.secret()') AS c(k int, s text)",
+        "SELECT query_to_xmlschema('SELECT rep_a.secret()', true, false, '')",
+        "CREATE INDEX ON rep_a.t((id + rep_b.looks()))",
+    ]
+    .map(|repair| {
+        let done = admin
+            .run(&format!("BEGIN; SELECT mtm.repair_definition('rep_bob', $${repair}$$, 'rep_a')"));
+        let undone = admin.run("ROLLBACK");
+        done.and(undone).err().map(|error| error.state).unwrap_or_default()
+    });
+    a.run(1, "DROP SCHEMA rep_a, rep_b CASCADE; DROP OWNED BY rep_bob; DROP ROLE rep_bob")?;
+    ensure!(states == ["42501", "42501", ""], "{states:?}");
     Ok(())
 }

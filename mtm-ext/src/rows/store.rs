@@ -4,9 +4,9 @@ use core::ptr::null_mut;
 
 use pgrx::pg_sys;
 
-use super::domains;
 use super::open_table::node;
 use super::send_plan::function_info;
+use super::{domains, types};
 use crate::pg::parse::c_text;
 use crate::pg::{catalog, compat, rights};
 
@@ -80,10 +80,10 @@ unsafe fn insert(
             pg_sys::ExecStoreVirtualTuple(slot);
             // Other columns' domains may be another role's, whose checks no statement has asked for.
             for (_, converted) in changes.iter().filter(|(was, is)| is.type_id != was.type_id) {
-                check_domains(slot, converted);
+                rights::as_owner(rel, || check_domains(slot, converted));
             }
             if checks {
-                follow_rules(relinfo, estate, slot);
+                rights::as_owner(rel, || follow_rules(relinfo, estate, slot));
             }
             pg_sys::simple_table_tuple_insert(rel, slot);
             rights::as_builder(rel, || {
@@ -95,7 +95,7 @@ unsafe fn insert(
     }
 }
 
-/// Reads the value of a column once more, which checks all domains within it.
+/// Reads the value of a column once more, which checks all domains within it, and keeps what was checked.
 ///
 /// # Safety
 /// A row with all its values, and one of its columns.
@@ -107,13 +107,12 @@ unsafe fn check_domains(slot: *mut pg_sys::TupleTableSlot, column: &Column) {
     // SAFETY: the caller's promise; the input function of a domain takes NULL, and others are not called for it.
     unsafe {
         let at = column.number as usize - 1;
-        pg_sys::getTypeOutputInfo(column.type_id, &raw mut function, &mut false);
-        let text = match *(*slot).tts_isnull.add(at) {
-            true => null_mut(),
-            false => pg_sys::OidOutputFunctionCall(function, *(*slot).tts_values.add(at)),
-        };
+        let value = (*slot).tts_values.add(at);
+        let text = (!*(*slot).tts_isnull.add(at))
+            .then(|| types::with_texts(column.type_id, [*value], |[text]| text.to_owned()));
+        let text = text.as_ref().map_or(null_mut(), |text| text.as_ptr().cast_mut());
         pg_sys::getTypeInputInfo(column.type_id, &raw mut function, &raw mut io);
-        pg_sys::OidInputFunctionCall(function, text, io, -1);
+        *value = pg_sys::OidInputFunctionCall(function, text, io, -1);
     }
 }
 

@@ -588,7 +588,14 @@ fn no_domain_is_passed_beside_gathered_rows(a: &Arena) -> Result<()> {
     a.run(2, "INSERT INTO own_passer.t VALUES (1, 2)")?;
     session.run("ALTER TABLE t ALTER b TYPE his; ALTER TABLE t SET LOGGED")?;
     a.expect("SELECT a, b, (SELECT count(*) FROM own_paid) FROM own_passer.t", "1,2,0")?;
-    a.run(1, "DROP TABLE own_paid, own_passer.t").map(drop)
+    // Nor is a value checked as his session would round it.
+    session.run(
+        "CREATE DOMAIN share AS float8 CHECK (VALUE <= 1); CREATE UNLOGGED TABLE u(v numeric)",
+    )?;
+    a.run(2, "INSERT INTO own_passer.u VALUES (1.4)")?;
+    let error = session.refused("BEGIN; SET extra_float_digits = -15; ALTER TABLE u ALTER v TYPE share; ALTER TABLE u SET LOGGED")?;
+    ensure!(error.state == "23514", "{error}");
+    a.run(1, "DROP TABLE own_paid, own_passer.t, own_passer.u").map(drop)
 }
 
 /// From 17 on a server builds indexes with a path of its own. Rows of other nodes get the same as those of this one.

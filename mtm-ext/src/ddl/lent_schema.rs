@@ -2,36 +2,42 @@
 //! they call of his finds nothing there.
 
 use super::{compiled_functions, revoked_rights};
-use crate::pg::compat;
+use crate::pg::rights::User;
+use crate::pg::{catalog, compat};
 use crate::transaction::snapshot;
-use core::cell::Cell;
+use core::cell::RefCell;
 use pgrx::pg_sys::{self, Oid};
 
+/// A schema, and the roles that could not use it before. Members of the owner have it with him.
+type Lent = Option<(Oid, Vec<Oid>)>;
+
 thread_local! {
-    /// The role, and the schema.
-    static LENT: Cell<Option<(Oid, Oid)>> = const { Cell::new(None) };
+    static LENT: RefCell<Lent> = const { RefCell::new(None) };
 }
 
 /// Runs `work` while a role may use a schema, and create there if it `creates`.
 pub(crate) fn with_schema(role: Oid, schema: Oid, creates: bool, work: impl FnOnce()) {
-    struct Back(Option<(Oid, Oid)>);
+    struct Back(Lent);
     impl Drop for Back {
         fn drop(&mut self) {
-            LENT.set(self.0);
+            LENT.set(self.0.take());
         }
     }
-    // SAFETY: a catalog look-up inside a transaction.
-    let lacks = schema != pg_sys::InvalidOid && !unsafe { compat::may_use_schema(schema, role) };
-    let _back = Back(LENT.replace(lacks.then_some((role, schema))));
+    let lacks = |role: &Oid| {
+        // SAFETY: a catalog look-up inside a transaction.
+        schema != pg_sys::InvalidOid && !unsafe { compat::may_use_schema(schema, *role) }
+    };
+    let lent = lacks(&role).then(|| (schema, catalog::roles().into_iter().filter(lacks).collect()));
+    let _back = Back(LENT.replace(lent));
     revoked_rights::with_rights_on(role, schema, creates, work);
 }
 
-/// The schema, if the current user has it through the role to which it is lent.
+/// The schema, unless the current user has a right of his own on it.
 fn lent() -> Option<Oid> {
-    let (role, schema) = LENT.get()?;
-    // SAFETY: catalog look-ups inside the repair's transaction.
-    unsafe { !pg_sys::superuser() && pg_sys::has_privs_of_role(pg_sys::GetUserId(), role) }
-        .then_some(schema)
+    LENT.with_borrow(|lent| {
+        let (schema, roles) = lent.as_ref()?;
+        roles.contains(&User::current().role()).then_some(*schema)
+    })
 }
 
 /// The server is about to look for names in a schema.
@@ -55,7 +61,7 @@ pub(super) unsafe extern "C-unwind" fn searched(
 /// Whether the server has to tell of calls of this function even if it is in C: an extension's may run queries.
 pub(super) fn is_watched(function: Oid) -> bool {
     // SAFETY: a cache look-up inside the repair's transaction.
-    LENT.get().is_some()
+    LENT.with_borrow(Option::is_some)
         && unsafe { pg_sys::func_volatile(function) } as u8 != pg_sys::PROVOLATILE_IMMUTABLE
 }
 

@@ -46,6 +46,19 @@ pub unsafe fn scan<const N: usize>(
     }
 }
 
+/// All roles.
+pub fn roles() -> Vec<Oid> {
+    let mut all = Vec::new();
+    // SAFETY: inside a transaction; rows of this catalog have this layout.
+    unsafe {
+        scan(pg_sys::AuthIdRelationId, None, [], core::ptr::null_mut(), |row| {
+            all.push((*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_authid>()).oid);
+            false
+        });
+    }
+    all
+}
+
 /// The objects of a schema in `pg_class` or `pg_proc`: in both the third column is the schema, and a row begins
 /// with its OID.
 ///

@@ -438,17 +438,11 @@ fn names(path: &[u8]) -> Vec<Vec<u8>> {
 
 /// Roles that cannot act as this one, but as which somebody may act.
 fn others(owner: pg_sys::Oid) -> Vec<pg_sys::Oid> {
-    let mut found = Vec::new();
+    let mut found = catalog::roles();
+    // The server's own ones are nobody, and who belongs to them is in the list himself.
+    found.retain(|role| role.to_u32() >= pg_sys::FirstNormalObjectId);
     // SAFETY: inside a transaction; catalog look-ups.
     unsafe {
-        catalog::scan(pg_sys::AuthIdRelationId, None, [], core::ptr::null_mut(), |row| {
-            let role = (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_authid>()).oid;
-            // The server's own ones are nobody, and who belongs to them is in the list himself.
-            if role.to_u32() >= pg_sys::FirstNormalObjectId {
-                found.push(role);
-            }
-            false
-        });
         found.push(rights::owner_of_database());
         found.retain(|role| !pg_sys::has_privs_of_role(*role, owner));
         // The owner of the database is its only member, which is written nowhere.

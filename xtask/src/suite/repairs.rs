@@ -33,6 +33,7 @@ checks!("repairs":
     rows_of_a_partition_of_another_owner,
     no_schema_is_lent_to_his_functions,
     no_schema_is_lent_to_his_queries,
+    a_lent_schema_stays_its_owners,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -578,4 +579,14 @@ fn no_schema_is_lent_to_his_queries(a: &Arena) -> Result<()> {
     a.run(1, "DROP SCHEMA rep_a, rep_b CASCADE; DROP OWNED BY rep_bob; DROP ROLE rep_bob")?;
     ensure!(states == ["42501", "42501", ""], "{states:?}");
     Ok(())
+}
+
+/// Even if that one is a member of the role to which it is lent.
+fn a_lent_schema_stays_its_owners(a: &Arena) -> Result<()> {
+    let made = "CREATE ROLE mended_member IN ROLE rep_bob; ALTER SCHEMA rep_a OWNER TO mended_member; SET ROLE mended_member;
+         CREATE FUNCTION rep_a.ok() RETURNS bool SECURITY DEFINER LANGUAGE plpgsql AS $$ BEGIN PERFORM FROM rep_a.t; RETURN true; END $$;
+         CREATE TABLE rep_a.t(id int PRIMARY KEY CHECK (rep_a.ok())); INSERT INTO rep_a.t VALUES (1); RESET ROLE;
+         ALTER TABLE rep_a.t OWNER TO rep_bob; REVOKE ALL ON SCHEMA rep_a FROM rep_bob";
+    mends_rows(a, made, "DELETE FROM rep_a.t", "rep_a.t")?;
+    a.run(1, "DROP ROLE IF EXISTS mended_member").map(drop)
 }

@@ -478,6 +478,24 @@ impl Applier {
             if !finder.wants_key_only() && !matches!(old, Some(Old::Row(_))) {
                 error::malformed(&"a change of a table without key lacks the old row");
             }
+            let target = &self.targets[&self.described[table as usize]];
+            let check = |(place, value): (usize, Value<'_>)| {
+                if let (Some(named), Value::Text(text)) = (&target.columns[place].named, value)
+                    && (!finder.wants_key_only() || target.keys.contains(&place))
+                {
+                    named.refuse_taken_numbers(text);
+                }
+            };
+            match (&old, new) {
+                _ if target.columns.iter().all(|column| column.named.is_none()) => {}
+                (Some(Old::Key(key)), _) => {
+                    target.keys.iter().copied().zip(key.values()).for_each(check)
+                }
+                (Some(Old::Row(row)), _) | (None, Some(row)) => {
+                    row.values().enumerate().for_each(check)
+                }
+                (None, None) => {}
+            }
         }
     }
 

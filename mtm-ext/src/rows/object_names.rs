@@ -162,6 +162,32 @@ impl Named {
         }
     }
 
+    /// Before a row is looked for by this value: an ERROR if it has a number that was no object's on the origin, and is
+    /// one's here. The row with it would be another one.
+    ///
+    /// # Safety
+    /// As [`Self::with_numbers`].
+    pub(super) unsafe fn refuse_taken_numbers(&self, text: &[u8]) {
+        let check = |kind, name: &CStr| {
+            let number = name.to_str().ok().and_then(|name| name.parse::<u32>().ok());
+            if let Some(number) = number.filter(|number| *number >= pg_sys::FirstNormalObjectId)
+                // SAFETY: one of the server's types for names, which writes the number of what it does not find.
+                && unsafe { types::text(kind, Oid::from(number).into()) } != name
+            {
+                crate::pg::bgworker::raise(
+                    "0A000",
+                    &format!(
+                        "cannot find a row by OID {number}, which is another object's on another node"
+                    ),
+                    "Delete such rows before their objects are dropped, or afterwards on each node as mtm_admin.",
+                );
+            }
+            Datum::from(0)
+        };
+        // SAFETY: the caller's promise.
+        unsafe { self.exchange(self.of, text, &check) };
+    }
+
     /// # Safety
     /// As [`Self::with_numbers`].
     unsafe fn exchange(

@@ -24,7 +24,7 @@ pub(super) struct TakeColumn {
     receive: Option<(pg_sys::FmgrInfo, Oid)>,
     input: (pg_sys::FmgrInfo, Oid),
     /// Where its values name objects.
-    named: Option<Named>,
+    pub(super) named: Option<Named>,
 }
 
 /// A described table as it is here. Valid while its stamp holds.

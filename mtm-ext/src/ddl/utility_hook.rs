@@ -432,6 +432,9 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     if running.moves_fields {
         lock_holders::lock_with_moved_fields(&running.effects);
     }
+    if running.is_of_origin {
+        super::key_fields::refuse_dropped(&running.effects);
+    }
     if let Some(renamed) = running.renamed {
         if running.is_of_origin {
             lock_holders::renamed::confirm(renamed, &running.effects);

@@ -75,16 +75,25 @@ impl ScanMemory {
     }
 }
 
+/// The index of the key by which rows are found; 0 if there is none.
+///
+/// # Safety
+/// The table is open.
+pub(crate) unsafe fn key_index(rel: pg_sys::Relation) -> pg_sys::Oid {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let index = pg_sys::RelationGetReplicaIndex(rel);
+        if index == pg_sys::InvalidOid { compat::primary_key_index(rel) } else { index }
+    }
+}
+
 impl Finder {
     /// # Safety
     /// `rel` is open and stays so; the current memory context lives as long as the finder.
     pub(super) unsafe fn open(rel: pg_sys::Relation, target: &Target) -> Self {
         // SAFETY: the caller's promise.
         unsafe {
-            let mut index = pg_sys::RelationGetReplicaIndex(rel);
-            if index == pg_sys::InvalidOid {
-                index = compat::primary_key_index(rel);
-            }
+            let index = key_index(rel);
             if index == pg_sys::InvalidOid || target.keys.is_empty() {
                 let found = useful_index(rel, target);
                 return found.map_or(Self::Scan, |index| Self::Among(Box::new(index)));

@@ -20,6 +20,8 @@ checks!("changed_names":
     defaults_that_are_not_immutable,
     rows_that_are_only_locked,
     keys_that_name_objects,
+    keys_of_objects_that_are_gone,
+    keys_that_lose_a_field,
     setval_that_is_revoked,
     privileges_stay_names,
     functions_named_like_a_remote_one,
@@ -195,19 +197,64 @@ fn rows_that_are_only_locked(a: &Arena) -> Result<()> {
     Ok(())
 }
 
-/// A number that is a table's on one node only makes a duplicate there. That node's rows are not to blame.
-fn keys_that_name_objects(a: &Arena) -> Result<()> {
-    let eve = owner(a, "cn_names")?;
-    eve.run("CREATE TABLE k (r regclass PRIMARY KEY)")?;
-    let there = session_of(a, 2, "cn_names")?;
-    let number = until("a table whose number is nothing on other nodes", SOON, || {
+/// Makes a table `named` whose number on node 2 is nothing on the others.
+fn number_of_node_two(a: &Arena, role: &str) -> Result<String> {
+    let there = session_of(a, 2, role)?;
+    until("a table whose number is nothing on other nodes", SOON, || {
         there.run("DROP TABLE IF EXISTS named; CREATE TEMP TABLE passing () ON COMMIT DROP; CREATE TABLE named ()")?;
         let number = there.one("SELECT 'named'::regclass::oid")?;
         let is_free = |id| {
             Ok::<_, anyhow::Error>(a.ask(id, &format!("SELECT {number}::regclass"))? == number)
         };
         Ok((is_free(1)? && is_free(3)?).then_some(number))
-    })?;
+    })
+}
+
+/// Each node keeps its own number of what was dropped. Here that of node 1 is another table's on node 2.
+fn keys_of_objects_that_are_gone(a: &Arena) -> Result<()> {
+    let eve = owner(a, "cn_gone")?;
+    eve.run("CREATE TABLE k (r regclass PRIMARY KEY, v text); CREATE TABLE other (LIKE k, PRIMARY KEY (v))")?;
+    let number = number_of_node_two(a, "cn_gone")?;
+    eve.run("INSERT INTO k VALUES ('named', 'stays')")?;
+    for (id, number) in [(1, &number[..]), (2, "4000000000"), (3, &number)] {
+        admin(a, id)?.run(&format!("INSERT INTO cn_gone.k VALUES ({number}, 'goes')"))?;
+    }
+    for change in ["DELETE FROM k", "UPDATE k SET v = 'else'"] {
+        let error = eve.refused(&format!("{change} WHERE v = 'goes'"))?;
+        ensure!(error.state == "0A000", "{change}: {error}");
+    }
+    a.expect("SELECT v FROM cn_gone.k ORDER BY 1", "goes;stays")?;
+    // Outside of the key it does no harm.
+    eve.run(&format!(
+        "INSERT INTO other VALUES ({number}, 'x'); UPDATE other SET v = v; DELETE FROM other"
+    ))?;
+    eve.run("DROP TABLE k, other")?;
+    Ok(())
+}
+
+/// Keys would become equal, and other nodes would change the first row that they find.
+fn keys_that_lose_a_field(a: &Arena) -> Result<()> {
+    let eve = owner(a, "cn_field")?;
+    eve.run(
+        "CREATE DOMAIN d AS int; CREATE TYPE pair AS (a int, b d, early int); CREATE TYPE beside AS (a int, b int);
+         CREATE TABLE k (k pair[] PRIMARY KEY, v beside); ALTER TYPE pair DROP ATTRIBUTE early",
+    )?;
+    eve.run("INSERT INTO k VALUES (ARRAY[(1, 1)::pair]), (ARRAY[(1, 2)::pair])")?;
+    for change in ["ALTER TYPE pair DROP ATTRIBUTE b", "DROP DOMAIN d CASCADE"] {
+        let error = eve.refused(change)?;
+        ensure!(error.state == "0A000", "{change}: {error}");
+    }
+    eve.run("ALTER TYPE beside DROP ATTRIBUTE b")?;
+    eve.run("ALTER TABLE k DROP CONSTRAINT k_pkey; ALTER TYPE pair DROP ATTRIBUTE b")?;
+    eve.run("DROP TABLE k")?;
+    Ok(())
+}
+
+/// A number that is a table's on one node only makes a duplicate there. That node's rows are not to blame.
+fn keys_that_name_objects(a: &Arena) -> Result<()> {
+    let eve = owner(a, "cn_names")?;
+    eve.run("CREATE TABLE k (r regclass PRIMARY KEY)")?;
+    let number = number_of_node_two(a, "cn_names")?;
     eve.run(&format!("INSERT INTO k VALUES ({number}::regclass)"))?;
     let before = a.same("SELECT gen_num FROM mtm.status()")?;
     // Who is suspected is asked three times within a second.

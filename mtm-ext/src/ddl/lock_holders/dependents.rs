@@ -41,7 +41,7 @@ pub(super) const OWNED: &str = "SELECT objid FROM pg_shdepend JOIN pg_database d
 
 /// Tables and materialized views with a column of this type or domain, or of one that contains it: those that are there
 /// now, whatever the transaction's snapshot shows.
-pub(super) fn with_columns_of(of: Oid) -> Vec<Oid> {
+pub(in crate::ddl) fn with_columns_of(of: Oid) -> Vec<Oid> {
     let (mut types, mut tables, mut next) = (vec![of], Vec::new(), 0);
     while let Some(&of) = types.get(next) {
         next += 1;

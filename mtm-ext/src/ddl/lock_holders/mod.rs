@@ -20,6 +20,7 @@ mod tables;
 mod uncompared;
 mod views;
 
+pub(super) use dependents::with_columns_of;
 pub(super) use described::{lock_altered, lock_needed_names, lock_parts_of_name, was_replaced};
 pub(super) use locker::statement_ended;
 pub(crate) use locker::{commits, locks_released, part_rolled_back, transaction_ended};

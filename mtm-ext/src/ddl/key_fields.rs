@@ -1,0 +1,70 @@
+//! Fields of types within keys. The server lets one be dropped and builds no index anew: keys may be equal then, and other
+//! nodes would change another row than the origin has.
+
+use super::effects::Effects;
+use super::lock_holders::with_columns_of;
+use crate::pg::catalog;
+use crate::transaction::writes_past_cluster::has_replicated_rows;
+use crate::{report, rows};
+use pgrx::PgSqlErrorCode;
+use pgrx::pg_sys::{self, Oid};
+
+/// On the origin, after a statement: an ERROR if it has dropped one.
+pub(super) fn refuse_dropped(effects: &Effects) {
+    let dropped = effects.0.iter().filter(|effect| {
+        effect.access == pg_sys::ObjectAccessType::OAT_DROP
+            && effect.class == pg_sys::RelationRelationId
+            && effect.column != 0
+    });
+    // SAFETY: a cache look-up, which gives 0 for what is gone.
+    let types = dropped.map(|effect| unsafe { pg_sys::get_rel_type_id(effect.object) });
+    for of in types.filter(|of| *of != pg_sys::InvalidOid) {
+        let mut tables = with_columns_of(of).into_iter();
+        if let Some(table) =
+            tables.find(|table| has_replicated_rows(*table) && has_keys_with(*table, of))
+        {
+            let name = catalog::qualified_name(table);
+            report::error(
+                PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+                format!(
+                    "cannot drop a field of a type within the key of table {}",
+                    String::from_utf8_lossy(&name)
+                ),
+                "Other nodes find its rows by that key.",
+                "Drop the key first, and add it again afterwards.",
+            );
+        }
+    }
+}
+
+/// Whether a table may have rows with values of this type in their keys.
+fn has_keys_with(table: Oid, of: Oid) -> bool {
+    let lock = pg_sys::AccessShareLock.cast_signed();
+    // SAFETY: inside a transaction; what is opened here is read while it is open.
+    unsafe {
+        let rel = pg_sys::try_relation_open(table, lock);
+        if rel.is_null() {
+            return false;
+        }
+        let index = rows::key_index(rel);
+        let has = index != pg_sys::InvalidOid
+            && (*(*rel).rd_rel).relkind as u8 == pg_sys::RELKIND_RELATION
+            && pg_sys::RelationGetNumberOfBlocksInFork(rel, pg_sys::ForkNumber::MAIN_FORKNUM) > 0
+            && key_types(table, index).into_iter().any(|one| rows::types_within(one).contains(&of));
+        pg_sys::relation_close(rel, lock);
+        has
+    }
+}
+
+fn key_types(table: Oid, index: Oid) -> Vec<Oid> {
+    let lock = pg_sys::AccessShareLock.cast_signed();
+    // SAFETY: an index of a locked table, read while it is open. That of a key has no expressions.
+    unsafe {
+        let index = pg_sys::index_open(index, lock);
+        let form = (*index).rd_index;
+        let columns = (*form).indkey.values.as_slice((*form).indnkeyatts as usize);
+        let types = columns.iter().map(|column| pg_sys::get_atttype(table, *column)).collect();
+        pg_sys::index_close(index, lock);
+        types
+    }
+}

@@ -46,25 +46,12 @@ fn has_keys_with(table: Oid, of: Oid) -> bool {
         if rel.is_null() {
             return false;
         }
-        let index = rows::key_index(rel);
-        let has = index != pg_sys::InvalidOid
-            && (*(*rel).rd_rel).relkind as u8 == pg_sys::RELKIND_RELATION
+        let has_type =
+            |column| rows::types_within(pg_sys::get_atttype(table, column)).contains(&of);
+        let has = (*(*rel).rd_rel).relkind as u8 == pg_sys::RELKIND_RELATION
             && pg_sys::RelationGetNumberOfBlocksInFork(rel, pg_sys::ForkNumber::MAIN_FORKNUM) > 0
-            && key_types(table, index).into_iter().any(|one| rows::types_within(one).contains(&of));
+            && catalog::key_columns(rel).is_some_and(|key| key.into_iter().any(has_type));
         pg_sys::relation_close(rel, lock);
         has
-    }
-}
-
-fn key_types(table: Oid, index: Oid) -> Vec<Oid> {
-    let lock = pg_sys::AccessShareLock.cast_signed();
-    // SAFETY: an index of a locked table, read while it is open. That of a key has no expressions.
-    unsafe {
-        let index = pg_sys::index_open(index, lock);
-        let form = (*index).rd_index;
-        let columns = (*form).indkey.values.as_slice((*form).indnkeyatts as usize);
-        let types = columns.iter().map(|column| pg_sys::get_atttype(table, *column)).collect();
-        pg_sys::index_close(index, lock);
-        types
     }
 }

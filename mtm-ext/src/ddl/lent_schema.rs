@@ -41,6 +41,9 @@ fn lent() -> Option<Oid> {
 }
 
 /// The server is about to look for names in a schema.
+///
+/// # Safety
+/// The arguments of `object_access_hook` for `OAT_NAMESPACE_SEARCH`.
 #[pgrx::pg_guard]
 pub(super) unsafe extern "C-unwind" fn searched(
     schema: Oid,

@@ -12,6 +12,7 @@ mod unique_values;
 
 use super::for_update;
 use crate::pg::callbacks::{Got, Policy, callbacks};
+use crate::pg::catalog::key_index;
 use crate::pg::parse::{elements, oids};
 use crate::pg::{compat, shmem};
 use core::cell::RefCell;
@@ -552,20 +553,6 @@ pub fn hash_name(schema: &[u8], name: &[u8]) -> u64 {
         known.insert(text, hash);
     });
     hash
-}
-
-/// The index by whose columns a table's rows are known, or 0.
-///
-/// # Safety
-/// The table is open.
-unsafe fn key_index(relation: pg_sys::Relation) -> Oid {
-    // SAFETY: the caller's promise.
-    unsafe {
-        match pg_sys::RelationGetReplicaIndex(relation) {
-            pg_sys::InvalidOid => compat::primary_key_index(relation),
-            index => index,
-        }
-    }
 }
 
 /// How values of this type are hashed; `None` if they cannot be.

@@ -46,6 +46,36 @@ pub unsafe fn scan<const N: usize>(
     }
 }
 
+/// The index of the key by which rows are found; 0 if there is none.
+///
+/// # Safety
+/// The table is open.
+pub unsafe fn key_index(rel: pg_sys::Relation) -> Oid {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let index = pg_sys::RelationGetReplicaIndex(rel);
+        if index == pg_sys::InvalidOid { compat::primary_key_index(rel) } else { index }
+    }
+}
+
+/// The numbers of that key's columns.
+///
+/// # Safety
+/// The table is open and locked.
+pub unsafe fn key_columns(rel: pg_sys::Relation) -> Option<Vec<i16>> {
+    let lock = pg_sys::AccessShareLock.cast_signed();
+    // SAFETY: an open index has `rd_index`, with a number for each column of its key.
+    unsafe {
+        let index = Some(key_index(rel)).filter(|index| *index != pg_sys::InvalidOid)?;
+        let index = pg_sys::index_open(index, lock);
+        let form = &*(*index).rd_index;
+        let columns =
+            form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs())).to_vec();
+        pg_sys::index_close(index, lock);
+        Some(columns)
+    }
+}
+
 /// All roles.
 pub fn roles() -> Vec<Oid> {
     let mut all = Vec::new();

@@ -1,6 +1,6 @@
 //! Which transactions meet on a table: what its indexes and foreign keys say of that.
 
-use crate::pg::compat;
+use crate::pg::catalog;
 use std::collections::HashMap;
 use std::ffi::CStr;
 
@@ -237,19 +237,10 @@ unsafe fn is_key(parent: Oid, columns: &[i16]) -> bool {
         if rel.is_null() {
             return false;
         }
-        let mut index = pg_sys::RelationGetReplicaIndex(rel);
-        if index == pg_sys::InvalidOid {
-            index = compat::primary_key_index(rel);
-        }
-        let is_key = index != pg_sys::InvalidOid && {
-            let index = pg_sys::index_open(index, lock);
-            let form = &*(*index).rd_index;
-            let n = usize::from(form.indnkeyatts.unsigned_abs());
-            let mut key = form.indkey.values.as_slice(n).to_vec();
+        let is_key = catalog::key_columns(rel).is_some_and(|mut key| {
             key.sort_unstable();
-            pg_sys::index_close(index, lock);
             key == columns
-        };
+        });
         pg_sys::table_close(rel, lock);
         is_key
     }

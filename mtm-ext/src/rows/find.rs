@@ -11,6 +11,7 @@ use pgrx::pg_sys;
 
 use super::target::{self, Target};
 use super::{keyless_scan, types};
+use crate::pg::catalog::key_index;
 use crate::pg::compat;
 
 /// What became of a search.
@@ -72,18 +73,6 @@ impl ScanMemory {
             pg_sys::MemoryContextSwitchTo(before);
             result
         }
-    }
-}
-
-/// The index of the key by which rows are found; 0 if there is none.
-///
-/// # Safety
-/// The table is open.
-pub(crate) unsafe fn key_index(rel: pg_sys::Relation) -> pg_sys::Oid {
-    // SAFETY: the caller's promise.
-    unsafe {
-        let index = pg_sys::RelationGetReplicaIndex(rel);
-        if index == pg_sys::InvalidOid { compat::primary_key_index(rel) } else { index }
     }
 }
 

@@ -51,7 +51,6 @@ pub(crate) use disabled_indexes::{calls_functions, give_up, give_up_calling, has
 pub(crate) use domains::{has_checked_domains, unchecked, without_checks};
 pub use encode::{Encoded, MOVED, RowEncoder, Unshippable};
 pub use error::{Suspicious, digest_of_row, failed_row, failing_table, leave_row, row_with_digest};
-pub(crate) use find::key_index;
 pub use keyless_notice::init;
 pub use object_names::names_objects;
 pub(crate) use object_names::{named_objects, types_of_rows, types_within};

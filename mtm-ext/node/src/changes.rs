@@ -1,7 +1,7 @@
 //! Nodes that come and go: the number of a new one, and whether one can be done without
 //! (specs/adr/0112, specs/adr/0120).
 
-use mtm_core::{MAX_NODES, NodeId, NodeSet};
+use mtm_core::{GenNum, MAX_NODES, NodeId, NodeSet};
 
 /// Numbers of nodes, and into how many classes the values of sequences are divided.
 ///
@@ -84,6 +84,12 @@ impl Numbers {
         };
         present.iter().map(after).min().unwrap_or(0)
     }
+}
+
+/// Whether a node that is ONLINE in generation `online_in` has finished everything up to `birth`, and so may read
+/// the log of one that was born then. `held` is the oldest generation of which it has something prepared.
+pub fn has_finished(birth: GenNum, online_in: GenNum, held: Option<GenNum>) -> bool {
+    online_in >= birth && held.is_none_or(|held| held > birth)
 }
 
 /// Whether the cluster has a way back without `node`, whatever happens next: of those who remain

@@ -97,6 +97,12 @@ pub(super) fn make_node(
         member.run("SELECT mtm.admit_node($1, $2)", &[&id, &num.to_string()]);
     }
     members::agree(|present| present.adding(node));
+    // It may be the only donor soon, and a standby was copied from none of the members (specs/adr/0112).
+    members::await_that(
+        &format!("the transactions from before node {node} was added have ended"),
+        "See pg_prepared_xacts and mtm.status(), then run the same again.",
+        || crate::worker::configuration::can_recover_from(node),
+    );
     let elected = machine::look(|node| *node.membership().current());
     let Some(elected) = elected else { refuse("this node left the cluster", "", "") };
     let record = Record::joining(node, config.cluster_id, elected).to_bytes();

@@ -9,6 +9,7 @@ use crate::transaction::prepared;
 use crate::{config, machine};
 use core::cell::Cell;
 use mtm_core::{GenNum, NodeId, NodeSet};
+use mtm_node::changes::has_finished;
 use std::io;
 
 /// One of so many looks is for what was left behind.
@@ -132,10 +133,16 @@ fn has_come(node: NodeId) {
 /// that was begun before (specs/adr/0112).
 fn get_to_know(view: &View) {
     change(|config| {
-        let is_unknown =
-            |until: GenNum| view.num < until || view.held.is_some_and(|held| held <= until);
-        config.changes.strangers.retain(|(_, until)| is_unknown(*until));
+        config.changes.strangers.retain(|(_, birth)| !has_finished(*birth, view.num, view.held));
     });
+}
+
+/// Whether this node could recover from that one, without waiting for the next [`look`].
+pub fn can_recover_from(node: NodeId) -> bool {
+    if let Some(view) = view().filter(|view| view.serves) {
+        get_to_know(&view);
+    }
+    !shmem::header().strangers_set().contains(node)
 }
 
 fn change(change: impl FnOnce(&mut config::Config)) {

@@ -49,6 +49,8 @@ pub enum Driver {
     CloneServesAll,
     /// A node confirms to its peers what its standby lacks, and that takes its place nevertheless.
     StandbyIgnored,
+    /// A standby becomes a node before anybody may read its log.
+    StandbyUnread,
     /// Readers are answered for as long as the last look at the machine said, whatever happens.
     LooksOnce,
     /// Who has waited for the node reads with the snapshot of before, whatever has come meanwhile.
@@ -201,6 +203,7 @@ pub const CASES: &[Case] = &[
     changes(Planted::Driver(Driver::CloneVouches), 50),
     changes(Planted::Driver(Driver::CloneServesAll), 2_000),
     from(650, changes(Planted::Driver(Driver::StandbyIgnored), 100)),
+    from(51_009_897, driver(Driver::StandbyUnread, FIVE, 1)),
     users(Driver::UsersUndecided, 100),
     users(Driver::UsersNotRecovered, 100),
     users(Driver::SecondAtOnce, 20),

@@ -96,7 +96,11 @@ fn takes_its_nodes_place(a: &Arena) -> Result<()> {
         three.kill()?;
         load.goes_on(&[1, 2], 50, GO_ON_WITHIN)?;
         standby.thaw();
-        let id = admin(&own, 1)?.one(&promote)?;
+        let promoter = admin(&own, 1)?;
+        let id = promoter.one(&promote)?;
+        // It may be the only donor at once.
+        let knows = promoter.one("SELECT pg_read_file('multimaster.conf.state')")?;
+        ensure!(!knows.contains("stranger"), "node 1 could not recover from it: {knows}");
         load.goes_on(&[1, 2], 50, GO_ON_WITHIN)?;
         Ok(id)
     })?;

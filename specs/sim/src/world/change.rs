@@ -9,7 +9,7 @@ use crate::trace::What;
 use mtm_core::{GenNum, Gid, NodeId, NodeSet, Xid};
 use mtm_generations as generations;
 use mtm_generations::Configuration;
-use mtm_node::changes::can_do_without;
+use mtm_node::changes::{can_do_without, has_finished};
 use mtm_node::{Below, Found, Input, Node};
 use std::collections::BTreeSet;
 
@@ -167,6 +167,7 @@ impl World {
                 // A standby may lack what the last holder of the number has done.
                 let heir = if self.renewed.contains(node(n)) { None } else { self.heir() };
                 match heir {
+                    Some(_) if !self.may_promote(d) => {}
                     Some(lost) => self.promote(n, lost, d),
                     None => self.clone_from(n, d),
                 }
@@ -252,13 +253,17 @@ impl World {
             return true;
         }
         let Some((birth, base)) = self.hosts[peer].birth else { return false };
-        let old = |num: GenNum| num <= birth;
-        let finished = !self.hosts[i].db.prepared.keys().any(|gid| old(gid.generation));
-        if self.serves(i) && self.current(i).generation.num >= birth && finished {
+        if self.has_finished(i, birth) {
             self.hosts[i].known[peer] = true;
             (self.hosts[i].confirmed[peer], self.hosts[i].finished[peer]) = (base, base);
         }
         self.hosts[i].known[peer]
+    }
+
+    /// Whether a node has all that another one can be born with in this generation.
+    pub(super) fn has_finished(&self, i: usize, birth: GenNum) -> bool {
+        let held = self.hosts[i].db.prepared.keys().map(|gid| gid.generation).min();
+        self.serves(i) && has_finished(birth, self.current(i).generation.num, held)
     }
 
     /// Birth and death of a node are remembered: its number is not simply used again.

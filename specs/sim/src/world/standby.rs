@@ -107,6 +107,12 @@ impl World {
         Some(lost)
     }
 
+    /// Whether node `d` could recover from a standby that it makes a node now. Somebody must: that one may be
+    /// the only donor soon (specs/adr/0112).
+    pub(super) fn may_promote(&self, d: usize) -> bool {
+        self.neglects(Driver::StandbyUnread) || self.has_finished(d, self.current(d).generation.num)
+    }
+
     /// The standby of a lost node becomes node `n`, in the present generation of node `d`.
     pub(super) fn promote(&mut self, n: usize, lost: usize, d: usize) {
         self.tell(|| What::Note(n, format!("was the standby of n{}", lost + 1)));
@@ -134,7 +140,7 @@ impl World {
                 stragglers,
                 confirmed,
                 known: kept.known,
-                of: None,
+                of: (!self.neglects(Driver::StandbyUnread)).then_some(d),
             },
         );
     }

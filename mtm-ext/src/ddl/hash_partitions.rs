@@ -69,6 +69,8 @@ fn keys(is_wanted: impl Fn(Oid) -> bool) -> Vec<(Oid, Vec<Oid>)> {
             let table = Oid::from(table.value() as u32);
             if strategy.value() as u8 != b'h'
                 || !is_wanted(table)
+                // It is not locked.
+                || pg_sys::get_rel_relkind(table) == 0
                 || pg_sys::get_rel_persistence(table) as u8 == pg_sys::RELPERSISTENCE_TEMP
             {
                 return false;

@@ -1,6 +1,7 @@
 //! Whether an object may be on this node alone, so that it is not compared with other nodes.
 
 use super::{local_tables, temporary_dependencies};
+use crate::pg::index_state::IndexState;
 use pgrx::pg_sys::{self, Oid};
 
 /// Whether an object may be on this node alone: an index that was not completed, a table whose rows stay
@@ -66,12 +67,6 @@ fn is_temporary(class: Oid, object: Oid) -> bool {
 
 /// Whether an object is an index that no query uses.
 pub(super) fn is_unused(class: Oid, object: Oid) -> bool {
-    if class != pg_sys::RelationRelationId {
-        return false;
-    }
-    // SAFETY: cache look-ups inside a transaction.
-    unsafe {
-        pg_sys::get_rel_relkind(object) as u8 == pg_sys::RELKIND_INDEX
-            && !pg_sys::get_index_isvalid(object)
-    }
+    class == pg_sys::RelationRelationId
+        && IndexState::of(object).is_some_and(|index| index.is_plain && !index.valid)
 }

@@ -360,8 +360,7 @@ pub(super) unsafe fn at_stake(stmt: *const pg_sys::Node) -> Vec<AtStake> {
             let mut parts = vec![parse::look_up(detached.name)];
             if is_local(table) {
                 // The name may be another partition's when the server has its lock.
-                let none = core::ptr::null_mut();
-                parts.extend(oids(sys::find_all_inheritors(table, pg_sys::NoLock as i32, none)));
+                parts.extend(catalog::with_children(vec![table]));
             }
             let leaving = |part| AtStake { table: part, is_partition: true, leaves: Some(table) };
             return parts.into_iter().map(leaving).collect();
@@ -374,11 +373,7 @@ pub(super) unsafe fn at_stake(stmt: *const pg_sys::Node) -> Vec<AtStake> {
         if !is_local(table) {
             return Vec::new();
         }
-        let none = core::ptr::null_mut();
-        // One that is about to be detached is left out of these.
-        let mut parts = vec![parse::look_up(detached.name)];
-        parts.extend(oids(sys::find_all_inheritors(table, pg_sys::NoLock as i32, none)));
-        AtStake::of(parts)
+        AtStake::of(catalog::with_children(vec![table]))
     }
 }
 

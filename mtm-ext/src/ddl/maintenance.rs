@@ -131,7 +131,9 @@ pub(super) fn after(before: Before) {
             }
             pg_sys::LockRelationOid(table, LOCK);
             pg_sys::LockRelationOid(index, LOCK);
-            if !pg_sys::get_index_isclustered(index) {
+            if pg_sys::IndexGetRelation(index, true) != table
+                || !pg_sys::get_index_isclustered(index)
+            {
                 continue;
             }
             table

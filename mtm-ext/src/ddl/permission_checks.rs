@@ -26,6 +26,13 @@ pub(super) enum Right {
 /// Refuses what this role may not do to the relation, which may be another one than on the origin.
 pub(super) fn check(relation: Oid, right: Right, role: Oid) {
     if !has(relation, right, role) {
+        if sqlrun::relation_name(relation).is_empty() {
+            ereport!(
+                ERROR,
+                PgSqlErrorCode::ERRCODE_UNDEFINED_TABLE,
+                "relation was dropped meanwhile"
+            );
+        }
         if !applying::running() {
             // On its own node the server says it in its own words.
             ereport!(
@@ -44,8 +51,12 @@ pub(super) fn check(relation: Oid, right: Right, role: Oid) {
 
 /// Whether this role may do that to the relation.
 pub(super) fn has(relation: Oid, right: Right, role: Oid) -> bool {
-    // SAFETY: catalog look-ups inside a transaction; the relation exists.
+    // SAFETY: catalog look-ups inside a transaction, of a relation that the first has found.
     unsafe {
+        if pg_sys::get_rel_relkind(relation) == 0 {
+            // As the server says, only without an ERROR for others.
+            return rights::is_superuser(role);
+        }
         let owns = || compat::is_owner_of_relation(relation, role);
         let owns_schema = || compat::is_owner_of_schema(pg_sys::get_rel_namespace(relation), role);
         match right {

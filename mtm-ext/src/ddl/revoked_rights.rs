@@ -34,8 +34,10 @@ pub(super) fn announce(text: &[u8]) {
     let rights: Vec<_> = schemas()
         .into_iter()
         .filter(|(_, name)| is_named(name, text, role))
-        // SAFETY: inside a transaction; the schema exists.
-        .filter(|(schema, _)| unsafe { compat::may_use_schema(*schema, role) })
+        // SAFETY: inside a transaction. It is not locked, and is asked for its rights if it is still there.
+        .filter(|(schema, _)| unsafe {
+            !pg_sys::get_namespace_name(*schema).is_null() && compat::may_use_schema(*schema, role)
+        })
         .map(|(schema, name)| {
             // SAFETY: as above.
             let creates = unsafe { compat::may_create_in_schema(schema, role) };

@@ -153,8 +153,7 @@ unsafe fn drop_text(drop: *const pg_sys::DropStmt) -> Option<Vec<u8>> {
         let names = elements::<pg_sys::List>((*drop).objects).into_iter();
         names.map(|names| look_up(pg_sys::makeRangeVarFromNameList(names))).collect::<Vec<_>>()
     };
-    let found = found.into_iter().filter(|index| *index != pg_sys::InvalidOid);
-    let names = found.map(catalog::qualified_name).collect::<Vec<_>>();
+    let names: Vec<_> = found.into_iter().filter_map(catalog::qualified_name_if_there).collect();
     if names.is_empty() {
         return None;
     }
@@ -276,12 +275,7 @@ unsafe fn drop_flags(stmt: *mut pg_sys::DropStmt) -> Flags {
     for names in unsafe { elements::<pg_sys::List>(objects) } {
         // SAFETY: as above.
         let relid = unsafe { look_up(pg_sys::makeRangeVarFromNameList(names)) };
-        // SAFETY: cache look-ups; only an index has a row there.
-        let failed = unsafe {
-            pg_sys::get_rel_relkind(relid) == pg_sys::RELKIND_INDEX as i8
-                && !pg_sys::get_index_isvalid(relid)
-        };
-        if failed {
+        if super::local_objects::is_unused(pg_sys::RelationRelationId, relid) {
             flags = flags.with(Flags::MISSING_OK);
         }
     }

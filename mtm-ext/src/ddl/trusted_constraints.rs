@@ -6,9 +6,8 @@
 //! and local tables the origin has not seen.
 
 use super::{applying, local_tables, replay_timeout, table_rewrite};
-use crate::pg::compat;
-use crate::pg::parse::{elements, look_up, oids, tag};
-use crate::pg::{next_hook, sys};
+use crate::pg::parse::{elements, look_up, tag};
+use crate::pg::{catalog, compat, next_hook};
 use pgrx::pg_sys::{self, NodeTag};
 use std::ffi::CStr;
 
@@ -33,8 +32,8 @@ pub(super) unsafe fn unless_rows_are_own(stmt: *mut pg_sys::AlterTableStmt) {
         if commands.into_iter().all(|command| added(command).is_empty()) {
             return;
         }
-        let (table, no_lock) = (look_up((*stmt).relation), pg_sys::NoLock.cast_signed());
-        let family = || oids(sys::find_all_inheritors(table, no_lock, core::ptr::null_mut()));
+        let table = look_up((*stmt).relation);
+        let family = || catalog::with_children(vec![table]);
         if table == pg_sys::InvalidOid || !family().into_iter().any(has_own_rows) {
             constraints(stmt);
         }

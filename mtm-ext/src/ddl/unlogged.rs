@@ -105,10 +105,10 @@ fn has_changed_columns(table: pg_sys::Oid) -> bool {
 /// Before SET LOGGED: takes the rows that other nodes have of this table. They lose them when they
 /// execute the statement, and get all of them from here.
 pub(super) fn gather(table: pg_sys::Oid) {
-    // SAFETY: catalog look-ups of a table that exists; who may not alter it is told by the server.
+    // SAFETY: catalog look-ups of a table that the first has found; who may not alter it is told by the server.
     let concerns = unsafe {
-        pg_sys::get_rel_persistence(table) as u8 == pg_sys::RELPERSISTENCE_UNLOGGED
-            && pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_RELATION
+        pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_RELATION
+            && pg_sys::get_rel_persistence(table) as u8 == pg_sys::RELPERSISTENCE_UNLOGGED
             && compat::is_owner_of_relation(table, pg_sys::GetUserId())
     };
     if !concerns || super::is_local(table) {

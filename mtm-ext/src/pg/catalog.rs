@@ -6,6 +6,7 @@ use crate::report;
 use mtm_core::NodeId;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
+use std::collections::HashSet;
 use std::ffi::CString;
 
 /// Looks at the rows of a catalog whose columns (as scan keys count them) have these values, until `is_wanted`
@@ -85,6 +86,30 @@ pub fn roles() -> Vec<Oid> {
             all.push((*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_authid>()).oid);
             false
         });
+    }
+    all
+}
+
+/// These tables and all that inherit from them, also partitions that are being detached. Nothing is locked: the
+/// server's own search fails then at one that is dropped meanwhile.
+pub fn with_children(mut all: Vec<Oid>) -> Vec<Oid> {
+    /// `pg_inherits`, and its index by parent.
+    const INHERITS: u32 = 2611;
+    const BY_PARENT: u32 = 2187;
+    let (mut seen, mut next) = (all.iter().copied().collect::<HashSet<_>>(), 0);
+    while let Some(&parent) = all.get(next) {
+        next += 1;
+        let (first, now) = (all.len(), core::ptr::null_mut());
+        // SAFETY: inside a transaction. A row of that catalog has the child, and then the parent.
+        unsafe {
+            scan(INHERITS.into(), Some(BY_PARENT.into()), [(2, parent)], now, |row| {
+                let child = *pg_sys::GETSTRUCT(row).cast::<Oid>();
+                all.extend(seen.insert(child).then_some(child));
+                false
+            });
+        }
+        // As the server locks them.
+        all[first..].sort_unstable_by_key(|child| child.to_u32());
     }
     all
 }
@@ -206,6 +231,12 @@ pub(crate) fn qualified_name(relid: Oid) -> Vec<u8> {
     parse::qualified(&[schema, name])
 }
 
+/// The same of one that is not locked; `None` if it is gone.
+pub(crate) fn qualified_name_if_there(relid: Oid) -> Option<Vec<u8>> {
+    let (schema, name) = names(relid);
+    (!schema.is_empty() && !name.is_empty()).then(|| parse::qualified(&[schema, name]))
+}
+
 /// `pg_largeobject`, which has the pages. Its OID also stands for the class of large objects.
 pub const PAGES: Oid = Oid::from_u32(2613);
 
@@ -223,9 +254,9 @@ pub fn has_value(table: Oid, number: i16) -> bool {
     }
 }
 
-/// A locked relation's schema and name.
+/// A relation's schema and name. Unless it is locked it may go meanwhile: then one of them is empty.
 pub(crate) fn names(relid: Oid) -> (Vec<u8>, Vec<u8>) {
-    // SAFETY: the relation is locked, so its schema and name exist; both are copies.
+    // SAFETY: cache look-ups that return copies or NULL.
     unsafe {
         let schema = parse::bytes(pg_sys::get_namespace_name(pg_sys::get_rel_namespace(relid)));
         (schema, parse::bytes(pg_sys::get_rel_name(relid)))

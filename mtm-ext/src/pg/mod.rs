@@ -17,6 +17,7 @@ pub mod control_file;
 mod dns;
 pub mod encoding;
 pub mod held_answer;
+pub mod index_state;
 pub mod lock_queue;
 pub mod lockwait;
 pub mod next_hook;

@@ -11,7 +11,6 @@ use pgrx::pg_sys::{self, Oid};
 use super::invalidation::{Stamp, may_be_stale};
 use super::types;
 use crate::pg::parse::oids;
-use crate::pg::sys;
 
 /// What is known of described tables, as long as it holds.
 #[derive(Default)]
@@ -259,14 +258,9 @@ unsafe fn children(rel: pg_sys::Relation, stamp: &mut Stamp) -> Vec<u64> {
             (t.tgisinternal && is_of_key).then_some(t.tgconstrrelid)
         };
         let tables: Vec<Oid> = triggers(rel).filter_map(referring).collect();
-        for table in tables {
-            let none = core::ptr::null_mut();
-            let list = sys::find_all_inheritors(table, pg_sys::NoLock as i32, none);
-            for i in 0..pg_sys::list_length(list) as usize {
-                let child = (*(*list).elements.add(i)).oid_value;
-                stamp.depends_on(child);
-                all.extend(name_of_rows(child));
-            }
+        for child in catalog::with_children(tables) {
+            stamp.depends_on(child);
+            all.extend(name_of_rows(child));
         }
         all.sort_unstable();
         all.dedup();

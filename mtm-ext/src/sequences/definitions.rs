@@ -55,6 +55,14 @@ pub(super) fn definition(relid: pg_sys::Oid) -> Definition {
     Definition { start, increment, min, max, cycle }
 }
 
+/// The same of one that is not locked; `None` if it is gone.
+pub(super) fn definition_if_there(relid: pg_sys::Oid) -> Option<Definition> {
+    let (cache, none) = (pg_sys::SysCacheIdentifier::SEQRELID as i32, pg_sys::Datum::from(0));
+    // SAFETY: a cache look-up. What it finds is there for the next one.
+    unsafe { pg_sys::SearchSysCacheExists(cache, relid.into(), none, none, none) }
+        .then(|| definition(relid))
+}
+
 /// Writes a definition into the catalog, without the server's checks. The sequence is locked.
 pub(super) fn overwrite(relid: pg_sys::Oid, to: &Definition) {
     const SEQUENCES: u32 = 2224;

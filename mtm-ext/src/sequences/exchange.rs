@@ -1,6 +1,7 @@
 //! When the nodes' classes of values change, the past of one node could be the future of another:
 //! all nodes must continue behind the last value of any.
 
+use super::definitions::definition_if_there;
 use super::{
     Superuser, alter_classes, definition, emit, ereport_spi, is_permanent_sequence, is_whole,
     last_value, lock, recorded, set, share, shares_cycle,
@@ -38,7 +39,7 @@ pub(crate) unsafe fn before_alter(relid: pg_sys::Oid, options: *mut pg_sys::List
         return;
     }
     let _superuser = Superuser::begin();
-    let (record, catalog) = (recorded(relid), definition(relid));
+    let (record, Some(catalog)) = (recorded(relid), definition_if_there(relid)) else { return };
     let old = record.map_or(catalog, |record| record.user);
     // SAFETY: as the caller promises.
     let Some(new) = (unsafe { alter_classes(&old, options) }) else {
@@ -256,10 +257,8 @@ pub(crate) fn transaction_ended(committed: bool) {
 pub(crate) fn floors() -> Vec<(String, i64)> {
     let _superuser = Superuser::begin();
     let user = |relid| recorded(relid).map_or_else(|| definition(relid), |record| record.user);
-    let all = all_sequences();
-    for relid in &all {
-        lock(*relid);
-    }
+    let mut all = all_sequences();
+    all.retain(|relid| lock(*relid));
     let succeeds = |node: NodeId| shmem::peer(node).holder.load(Ordering::Acquire) != 0;
     let succeeds = shmem::header().joining_set().iter().any(succeeds);
     let mut few = if succeeds { all.clone() } else { Vec::new() };

@@ -25,7 +25,11 @@ impl Page {
     fn lock(relid: pg_sys::Oid, mode: u32) -> Self {
         // SAFETY: the lock that `nextval` takes; a sequence has one page with one normal item.
         unsafe {
-            let relation = pg_sys::relation_open(relid, pg_sys::RowExclusiveLock as i32);
+            let relation = pg_sys::try_relation_open(relid, pg_sys::RowExclusiveLock as i32);
+            if relation.is_null() {
+                let gone = pgrx::PgSqlErrorCode::ERRCODE_UNDEFINED_TABLE;
+                pgrx::ereport!(ERROR, gone, "sequence was dropped meanwhile");
+            }
             let buffer = pg_sys::ReadBuffer(relation, 0);
             pg_sys::LockBuffer(buffer, mode as i32);
             let page = pg_sys::BufferGetPage(buffer);

@@ -31,6 +31,7 @@ mod decided;
 mod defaults_of_others;
 mod definitions;
 mod direct_changes;
+mod dropped_meanwhile;
 mod early;
 mod encodings;
 mod endless;
@@ -244,6 +245,7 @@ const GROUPS: &[&[Check]] = &[
     on_the_side::CHECKS,
     changed_names::CHECKS,
     renames::CHECKS,
+    dropped_meanwhile::CHECKS,
     role_settings::CHECKS,
     remote_calls::CHECKS,
     log_messages::CHECKS,

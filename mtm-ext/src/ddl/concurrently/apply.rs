@@ -1,10 +1,11 @@
 //! The replicated steps, as an apply worker executes them.
 
 use super::detach;
-use super::steps::{State, is_complete, keep_name, table_of, target};
+use super::steps::{is_complete, keep_name, table_of, target};
 use crate::ddl::applying::replays;
 use crate::ddl::permission_checks::{Right, check, locked};
 use crate::ddl::{changed_objects, skip_statement, touched_relations};
+use crate::pg::index_state::IndexState;
 use crate::pg::parse::{elements, tag};
 use crate::pg::{compat, rights, sqlrun};
 use crate::rows::{self, function_rights};
@@ -165,7 +166,7 @@ pub(in super::super) unsafe fn create_unused(stmt: *mut pg_sys::IndexStmt, text:
 
 /// The index counts. Who has not built it yet was away, or came back in the middle, and does so now.
 pub(super) fn make_valid(index: pg_sys::Oid, is_built: bool) {
-    if State::of(index).is_none_or(|state| state.valid) {
+    if IndexState::of(index).is_none_or(|state| state.valid) {
         return;
     }
     let table = table_of(index);
@@ -221,7 +222,7 @@ unsafe fn drop(stmt: *const pg_sys::DropStmt, flags: Flags) -> bool {
     let Some(index) = (unsafe { target(stmt.cast()) }) else {
         return concurrent && flags.has(Flags::MISSING_OK);
     };
-    let state = State::of(index);
+    let state = IndexState::of(index);
     // What had failed on its origin alone is not what has the same name here.
     if flags.has(Flags::MISSING_OK) && state.is_some_and(|state| state.valid) {
         return true;
@@ -231,6 +232,10 @@ unsafe fn drop(stmt: *const pg_sys::DropStmt, flags: Flags) -> bool {
         if is_dead {
             // SAFETY: a variable of this process.
             check(index, Right::Drop, unsafe { pg_sys::GetUserId() });
+            let lock = pg_sys::ShareUpdateExclusiveLock.cast_signed();
+            // SAFETY: the server's own lock, a moment earlier: it does not expect the index to go during the wait.
+            unsafe { pg_sys::LockRelationOid(table_of(index), lock) };
+            keep_name(index);
             changed_objects::leave_out(pg_sys::RelationRelationId, index);
             // SAFETY: nobody uses it any more, so the table's users do not have to wait.
             unsafe { remove(index, pg_sys::PERFORM_DELETION_CONCURRENT_LOCK) };

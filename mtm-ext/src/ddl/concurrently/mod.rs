@@ -27,6 +27,7 @@ pub(crate) use steps::perform;
 
 use super::captured::Name;
 use super::{context, emit, generated_names, mark_replicable, statement_stack};
+use crate::pg::index_state::IndexState;
 use crate::pg::parse::{self, bytes, c_text, elements, tag};
 use crate::pg::{catalog, compat, session, sqlrun};
 use crate::report;
@@ -243,8 +244,7 @@ impl UnderWay {
 
 /// The step that builds an index, by the name that it has now; `None` if it is gone.
 fn build_step(index: pg_sys::Oid) -> Option<Vec<u8>> {
-    steps::State::of(index)?;
-    Some([b"REINDEX INDEX CONCURRENTLY ", &catalog::qualified_name(index)[..]].concat())
+    Some([b"REINDEX INDEX CONCURRENTLY ", &catalog::qualified_name_if_there(index)?[..]].concat())
 }
 
 pub(super) fn replicate(statement: Statement) {
@@ -319,7 +319,7 @@ pub(super) fn invalid_where(within: &str) -> Vec<pg_sys::Oid> {
 }
 
 fn valid_index((schema, name): &Name) -> Option<pg_sys::Oid> {
-    catalog::find(schema, name).filter(|index| steps::State::of(*index).is_some_and(|it| it.valid))
+    catalog::find(schema, name).filter(|index| IndexState::of(*index).is_some_and(|it| it.valid))
 }
 
 /// After a REINDEX, which is every node's own: what has become valid here does so everywhere.
@@ -381,8 +381,8 @@ unsafe fn invalid_target(stmt: *const pg_sys::Node) -> Option<pg_sys::Oid> {
             return None;
         }
         let index = parse::look_up(stmt.relation);
-        let state = steps::State::of(index)?;
-        let mine = compat::may_maintain_index(index, pg_sys::GetUserId());
-        (mine && !state.valid && state.is_plain && !leftovers::is_one(index)).then_some(index)
+        let state = IndexState::of(index)?;
+        let mine = || compat::may_maintain_index(index, pg_sys::GetUserId());
+        (!state.valid && state.is_plain && mine() && !leftovers::is_one(index)).then_some(index)
     }
 }

@@ -4,6 +4,7 @@
 use super::super::{applying, context, permission_checks};
 use super::detach;
 use crate::ddl::permission_checks::{Right, check};
+use crate::pg::index_state::IndexState;
 use crate::pg::parse::{c_text, elements, look_up, parse_one, tag};
 use crate::pg::{lockwait, proc, session, shmem, sqlrun, xact};
 use mtm_logrep::ddl::{Message, Statement};
@@ -20,38 +21,6 @@ const ARRIVES_US: u64 = 1_000_000;
 thread_local! {
     /// What this session says to be complete.
     static NOTED: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
-}
-
-/// What the catalog says of an index.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct State {
-    /// Queries may use it.
-    pub(super) valid: bool,
-    /// Writers keep it up to date.
-    pub(super) ready: bool,
-    /// It exists for those who write.
-    pub(super) live: bool,
-    /// It has rows of its own, and not only parts.
-    pub(super) is_plain: bool,
-}
-
-impl State {
-    /// Of this index; `None` if there is no such one.
-    pub(super) fn of(index: pg_sys::Oid) -> Option<Self> {
-        let cache = pg_sys::SysCacheIdentifier::INDEXRELID as i32;
-        // SAFETY: a catalog look-up; the row is read before it is released.
-        unsafe {
-            let row = pg_sys::SearchSysCache1(cache, index.into());
-            if row.is_null() {
-                return None;
-            }
-            let form = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_index>();
-            let (valid, ready, live) = (form.indisvalid, form.indisready, form.indislive);
-            pg_sys::ReleaseSysCache(row);
-            let is_plain = pg_sys::get_rel_relkind(index) as u8 == pg_sys::RELKIND_INDEX;
-            Some(Self { valid, ready, live, is_plain })
-        }
-    }
 }
 
 /// Does this node's part of a peer's statement. Outside a transaction, in a session of that peer's,
@@ -73,7 +42,8 @@ pub(crate) fn perform(payload: &[u8]) {
     }
     let look = || {
         let (step, index) = transaction(|| read(&text));
-        let found = index.and_then(|index| Some((index, transaction(|| State::of(index))?.valid)));
+        let found =
+            index.and_then(|index| Some((index, transaction(|| IndexState::of(index))?.valid)));
         (step == NodeTag::T_DropStmt, found)
     };
     let mut since = proc::now();
@@ -224,10 +194,10 @@ fn fill(
 }
 
 /// Until this transaction ends nobody renames the index, drops it or makes it valid. Returns what it is like.
-pub(super) fn keep_name(index: pg_sys::Oid) -> State {
+pub(super) fn keep_name(index: pg_sys::Oid) -> IndexState {
     // SAFETY: a lock of this transaction, which keeps no reader or writer waiting.
     unsafe { pg_sys::LockRelationOid(index, pg_sys::ShareUpdateExclusiveLock as i32) };
-    State::of(index).unwrap_or_else(|| dropped_meanwhile())
+    IndexState::of(index).unwrap_or_else(|| dropped_meanwhile())
 }
 
 /// The ERROR for an index that another session has dropped in the middle of this statement.
@@ -285,7 +255,7 @@ pub(super) fn wait_for_lockers(table: &pg_sys::LockRelId, mode: u32) {
 
 /// Gives an invalid index the state that one has that was just created. Returns whether it was.
 fn prepare(index: pg_sys::Oid) -> bool {
-    let state = State::of(index).unwrap_or_else(|| dropped_meanwhile());
+    let state = IndexState::of(index).unwrap_or_else(|| dropped_meanwhile());
     if state.live && !state.ready {
         return true;
     }

@@ -69,10 +69,7 @@ pub(in crate::ddl) fn with_columns_of(of: Oid) -> Vec<Oid> {
 
 /// A relation, the tables that were made OF it, and what inherits from any of them: as they are now.
 pub(super) fn with_same_columns(relation: Oid) -> Vec<Oid> {
-    /// `pg_inherits`, and its index by parent.
-    const INHERITS: u32 = 2611;
-    const BY_PARENT: u32 = 2187;
-    // SAFETY: cache look-ups, which give 0 for what is gone. A row of that catalog has the child, and then the parent.
+    // SAFETY: cache look-ups, which give 0 for what is gone.
     unsafe {
         let mut all = vec![relation];
         if pg_sys::get_rel_relkind(relation) as u8 == pg_sys::RELKIND_COMPOSITE_TYPE {
@@ -83,20 +80,7 @@ pub(super) fn with_same_columns(relation: Oid) -> Vec<Oid> {
                 }
             }
         }
-        // The server's own search fails at a child that is dropped meanwhile.
-        let mut next = 0;
-        while let Some(&parent) = all.get(next) {
-            next += 1;
-            let (by_parent, now) = (Some(BY_PARENT.into()), core::ptr::null_mut());
-            catalog::scan(INHERITS.into(), by_parent, [(2, parent)], now, |row| {
-                let child = *pg_sys::GETSTRUCT(row).cast::<Oid>();
-                if !all.contains(&child) {
-                    all.push(child);
-                }
-                false
-            });
-        }
-        all
+        catalog::with_children(all)
     }
 }
 

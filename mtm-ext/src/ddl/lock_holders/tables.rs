@@ -240,12 +240,7 @@ impl Tables {
 
     /// What inherits from a table.
     fn parts(&mut self, table: Oid, mode: i32) {
-        let none = core::ptr::null_mut();
-        // SAFETY: a list of OIDs.
-        unsafe {
-            let parts = sys::find_all_inheritors(table, pg_sys::NoLock.cast_signed(), none);
-            oids(parts).into_iter().for_each(|part| self.add(part, mode));
-        }
+        catalog::with_children(vec![table]).into_iter().for_each(|part| self.add(part, mode));
     }
 
     /// Tables to which the foreign keys of a definition refer.

@@ -59,8 +59,12 @@ impl Silence {
                     let alter = stmt.cast::<pg_sys::AlterTableStmt>();
                     let table = parse::look_up((*alter).relation);
                     if table != pg_sys::InvalidOid && !builds_no_index(alter) {
-                        // They would be made anew with what functions do not answer.
-                        local_tables::family(table).into_iter().for_each(rows::give_up_calling);
+                        // They would be made anew with what functions do not answer. Not those of another role's
+                        // child: the server refuses what would get there.
+                        let own = local_tables::family(table)
+                            .into_iter()
+                            .filter(|one| crate::pg::rights::owns(*one));
+                        own.for_each(rows::give_up_calling);
                     }
                     (table, new_columns(alter))
                 }

@@ -18,6 +18,7 @@ checks!("returning":
     a_name_of_another_database,
     bounds_within_create_schema,
     another_compression,
+    indexes_of_others_stay_in_use,
 );
 
 /// Node 3 misses `work`, and is started again.
@@ -155,4 +156,24 @@ fn another_compression(a: &Arena) -> Result<()> {
     back?;
     a.expect("SELECT length(v) FROM ret_long", "5000")?;
     a.run(1, "DROP TABLE ret_long").map(drop)
+}
+
+/// His function fails on node 3, which does without his indexes then. The child is not his.
+fn indexes_of_others_stay_in_use(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (session, port) = (owner(a, "ret_parent")?, a.cluster.node(3)?.port);
+    session.run(&format!(
+        "CREATE TABLE p(a int PRIMARY KEY); INSERT INTO p VALUES (1);
+         CREATE FUNCTION g(i int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('port') = '{port}' THEN RAISE 'not here'; END IF; RETURN i; END $$"
+    ))?;
+    a.run(1, "CREATE TABLE ret_child() INHERITS (ret_parent.p); CREATE UNIQUE INDEX ON ret_child(abs(a))")?;
+    missed(a, || Ok(session.run("ALTER TABLE p ADD EXCLUDE ((g(a)) WITH =)").map(drop)?))?;
+    comes_back(a)?;
+    let is_valid =
+        a.expect("SELECT indisvalid FROM pg_index WHERE indrelid = 'ret_child'::regclass", "t");
+    a.run(1, "DROP TABLE ret_child, ret_parent.p")?;
+    is_valid
 }

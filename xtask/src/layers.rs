@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 17] = [
+const ON_NEWEST: [&str; 18] = [
     "commit::",
     "schema::",
     "roles::defaults_that_end",
@@ -59,6 +59,7 @@ const ON_NEWEST: [&str; 17] = [
     "role_settings::",
     "remote_calls::",
     "log_messages::",
+    "moved_fields::",
     "owners::",
     "applied_as::",
     "replay::",

@@ -76,6 +76,14 @@ impl Effects {
         self.created(pg_sys::TypeRelationId).map(|one| one.object).find(is_enum)
     }
 
+    /// The relation of each column that it has dropped, also by CASCADE.
+    pub(super) fn with_dropped_columns(&self) -> impl Iterator<Item = Oid> {
+        let dropped = self.0.iter().filter(|one| one.access == ObjectAccessType::OAT_DROP);
+        dropped
+            .filter(|one| one.class == pg_sys::RelationRelationId && one.column != 0)
+            .map(|one| one.object)
+    }
+
     /// The columns that it has added, also those of children.
     pub(super) fn new_columns(&self) -> impl Iterator<Item = (Oid, i16)> {
         let made = self.created(pg_sys::RelationRelationId).filter(|one| one.column > 0);

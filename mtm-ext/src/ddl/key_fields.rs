@@ -11,13 +11,8 @@ use pgrx::pg_sys::{self, Oid};
 
 /// On the origin, after a statement: an ERROR if it has dropped one.
 pub(super) fn refuse_dropped(effects: &Effects) {
-    let dropped = effects.0.iter().filter(|effect| {
-        effect.access == pg_sys::ObjectAccessType::OAT_DROP
-            && effect.class == pg_sys::RelationRelationId
-            && effect.column != 0
-    });
     // SAFETY: a cache look-up, which gives 0 for what is gone.
-    let types = dropped.map(|effect| unsafe { pg_sys::get_rel_type_id(effect.object) });
+    let types = effects.with_dropped_columns().map(|one| unsafe { pg_sys::get_rel_type_id(one) });
     for of in types.filter(|of| *of != pg_sys::InvalidOid) {
         let mut tables = with_columns_of(of).into_iter();
         if let Some(table) =

@@ -34,8 +34,6 @@ pub(super) struct Running {
     pub(super) local: Vec<super::local_tables::AtStake>,
     /// Whether it changes a security label.
     pub(super) relabels: bool,
-    /// Whether it adds or drops a column, on its origin.
-    pub(super) moves_fields: bool,
     /// Whether the value that it adds to an enum type is there already.
     pub(super) known_value: bool,
     /// Where what it makes begins, for [`super::generated_names`].

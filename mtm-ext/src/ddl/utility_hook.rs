@@ -223,11 +223,6 @@ unsafe extern "C-unwind" fn before(
     // SAFETY: the server's argument.
     running.relabels = unsafe { tag((*pstmt).utilityStmt) } == NodeTag::T_SecLabelStmt;
     // SAFETY: the server's argument.
-    running.moves_fields = origin
-        && !derived
-        && guesses()
-        && unsafe { lock_holders::moves_fields((*pstmt).utilityStmt) };
-    // SAFETY: the server's argument.
     unsafe { refuse_before_commits(pstmt, &mut running) };
     let course = match origin {
         // SAFETY: the server's arguments.
@@ -429,7 +424,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     if running.of_extension {
         crate::rows::large_objects::check_functions();
     }
-    if running.moves_fields {
+    if (running.is_of_origin || applying::running()) && !running.is_part && guesses() {
         lock_holders::lock_with_moved_fields(&running.effects);
     }
     if running.is_of_origin {

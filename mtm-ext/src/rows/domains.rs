@@ -61,6 +61,8 @@ struct Hidden {
 thread_local! {
     /// What is hidden now, the last at the end.
     static HIDDEN: RefCell<Vec<Hidden>> = const { RefCell::new(Vec::new()) };
+    /// The type of the value that is being read.
+    static READ: Cell<Option<Oid>> = const { Cell::new(None) };
 }
 
 /// Runs `work`, which reads values of a type as they are.
@@ -70,7 +72,38 @@ pub(crate) fn unchecked<R>(typid: Oid, work: impl FnOnce() -> R) -> R {
     unsafe {
         domains.add(typid, &mut Stamp::begin(pg_sys::InvalidOid));
         let _unchecked = Unchecked::begin(&domains.found);
-        work()
+        reading(typid, work)
+    }
+}
+
+/// Runs `work`, which reads values of a type whose domains are hidden.
+pub(super) fn reading<R>(typid: Oid, work: impl FnOnce() -> R) -> R {
+    struct Before(Option<Oid>);
+    impl Drop for Before {
+        fn drop(&mut self) {
+            READ.set(self.0);
+        }
+    }
+    let _before = Before(READ.replace(Some(typid)));
+    work()
+}
+
+/// The server prepares a call: an ERROR if that may be for a domain that has come into the value's type since the others
+/// were hidden. Nobody who reads a value keeps its type from getting fields.
+pub(crate) fn refuse_new_checks() {
+    let Some(typid) = READ.get() else { return };
+    // SAFETY: a cache look-up inside a transaction; entries of the type cache stay where they are.
+    let is_checked = |one: Oid| unsafe {
+        pg_sys::get_typtype(one) as u8 == pg_sys::TYPTYPE_DOMAIN
+            && HIDDEN.with_borrow(|all| all.iter().all(|hidden| (*hidden.entry).type_id != one))
+    };
+    if super::object_names::types_within(typid).into_iter().any(is_checked) {
+        crate::report::error(
+            pgrx::PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
+            "could not serialize access due to a concurrent change of a composite type",
+            "It got another field while values of it were applied.",
+            "Retry the transaction.",
+        );
     }
 }
 

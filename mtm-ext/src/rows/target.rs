@@ -5,7 +5,7 @@ use core::ffi::CStr;
 use mtm_logrep::row::{Relation, Value};
 use pgrx::pg_sys::{self, Oid};
 
-use super::domains::Domains;
+use super::domains::{Domains, reading};
 use super::error;
 use super::invalidation::Stamp;
 use super::object_names::Named;
@@ -257,8 +257,9 @@ impl TakeColumn {
                         None => fill(scratch, bytes),
                     }
                     let (function, io) = (&raw mut self.input.0, self.input.1);
-                    let datum =
-                        pg_sys::InputFunctionCall(function, (*scratch).data, io, self.typmod);
+                    let datum = reading(typid, || {
+                        pg_sys::InputFunctionCall(function, (*scratch).data, io, self.typmod)
+                    });
                     give_back(scratch);
                     Some(datum)
                 }
@@ -269,8 +270,9 @@ impl TakeColumn {
                         fill(scratch, bytes);
                         let (function, io) =
                             self.receive.get_or_insert_with(|| receive(typid, context));
-                        let datum =
-                            pg_sys::ReceiveFunctionCall(function, scratch, *io, self.typmod);
+                        let datum = reading(typid, || {
+                            pg_sys::ReceiveFunctionCall(function, scratch, *io, self.typmod)
+                        });
                         if (*scratch).cursor != (*scratch).len {
                             error::malformed(&"a value has bytes behind its end");
                         }

@@ -60,6 +60,7 @@ mod log_messages;
 mod maintenance;
 mod monitoring;
 mod move_faults;
+mod moved_fields;
 mod mover;
 mod moves;
 mod moving_in;
@@ -245,6 +246,7 @@ const GROUPS: &[&[Check]] = &[
     on_the_side::CHECKS,
     changed_names::CHECKS,
     renames::CHECKS,
+    moved_fields::CHECKS,
     dropped_meanwhile::CHECKS,
     role_settings::CHECKS,
     remote_calls::CHECKS,

@@ -20,7 +20,7 @@ checks!("renames":
 const SOON: Duration = Duration::from_secs(60);
 
 /// `55P03` shows that a statement has waited.
-fn gives_up(session: &Session, statement: &str) -> Result<()> {
+pub(super) fn gives_up(session: &Session, statement: &str) -> Result<()> {
     session.run("SET lock_timeout = '300ms'")?;
     let error = session.refused(statement)?;
     ensure!(error.state == "55P03", "{statement}: {error}");

@@ -27,7 +27,6 @@ pub(crate) use locker::{commits, locks_released, part_rolled_back, transaction_e
 pub(super) use objects::{lock_schema_of, lock_shared, lock_types_of};
 pub(crate) use on_peer::await_users;
 pub(crate) use proxy::serve as serve_as_proxy;
-pub(super) use tables::moves_fields;
 pub(super) use uncompared::lock_default_rights;
 
 use crate::pg::callbacks::{Policy, callbacks};
@@ -130,10 +129,12 @@ pub(super) unsafe fn lock_written_by_name(stmt: *const pg_sys::Node) {
     }
 }
 
-/// The same after a statement that [`moves_fields`].
+/// The same after any statement, for the columns that it has added or dropped: the fields of a composite value travel
+/// by position.
 pub(super) fn lock_with_moved_fields(effects: &super::effects::Effects) {
-    let changed = effects.0.iter().filter(|effect| effect.class == pg_sys::RelationRelationId);
-    let changed: BTreeSet<u32> = changed.map(|effect| effect.object.to_u32()).collect();
+    let changed =
+        effects.new_columns().map(|(relation, _)| relation).chain(effects.with_dropped_columns());
+    let changed: BTreeSet<u32> = changed.map(Oid::to_u32).collect();
     tables::Tables::lock_with_rows_of(changed.into_iter().map(Oid::from));
 }
 

@@ -173,13 +173,14 @@ impl Tables {
         tables.lock();
     }
 
-    /// The same after a statement that [`moves_fields`], for the relations that it has changed: the server has looked
-    /// the name up anew, after our waits.
+    /// The same after a statement, for relations that have got other columns, whoever owns them: the server has let it.
     pub(super) fn lock_with_rows_of(relations: impl Iterator<Item = Oid>) {
         let mut tables = Self::default();
         // SAFETY: a cache look-up, which gives 0 for what has no row type.
-        let has_rows = |one: &Oid| unsafe { pg_sys::get_rel_type_id(*one) } != pg_sys::InvalidOid;
-        relations.filter(has_rows).for_each(|relation| tables.with_rows_of(relation));
+        let types = relations.map(|one| unsafe { pg_sys::get_rel_type_id(one) });
+        let found =
+            types.filter(|of| *of != pg_sys::InvalidOid).flat_map(dependents::with_columns_of);
+        found.for_each(|table| tables.add(table, NAMES));
         tables.lock();
     }
 
@@ -603,7 +604,7 @@ unsafe fn may_drop(table: Oid) -> bool {
 ///
 /// # Safety
 /// As [`Tables::of`].
-pub(in crate::ddl) unsafe fn moves_fields(stmt: *const pg_sys::Node) -> bool {
+unsafe fn moves_fields(stmt: *const pg_sys::Node) -> bool {
     let moves = [AlterTableType::AT_AddColumn, AlterTableType::AT_DropColumn];
     // SAFETY: read as what its tag says.
     unsafe {

@@ -130,6 +130,11 @@ pub fn with_own_views<R>(body: impl FnOnce() -> R) -> R {
     with_setting(c"restrict_nonsystem_relation_kind", c"", level, || as_own(body))
 }
 
+/// Runs `body` so that the planner reads no table's checks: it would call their functions.
+pub fn without_constraint_exclusion<R>(body: impl FnOnce() -> R) -> R {
+    with_setting(c"constraint_exclusion", c"off", 0, body)
+}
+
 /// Runs `body` with a setting. A failure to set it is reported at `error_level`; 0 raises it.
 fn with_setting<R>(name: &CStr, value: &CStr, error_level: i32, body: impl FnOnce() -> R) -> R {
     // SAFETY: inside a transaction, whose end takes the setting back after an ERROR; both are C

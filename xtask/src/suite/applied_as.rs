@@ -19,6 +19,7 @@ checks!("applied_as":
     policies_hold_for_functions,
     functions_in_closed_schemas,
     constants_of_domains,
+    constants_in_all_parts_of_a_table,
     settings_of_functions,
     rows_of_unlogged_tables,
     settings_where_unlogged_rows_are_read,
@@ -530,4 +531,45 @@ fn temporary_schemas_on_the_path(a: &Arena) -> Result<()> {
         "{paths:?}"
     );
     own.cluster.destroy()
+}
+
+/// The server calls a function of constants whenever it prepares an expression, also one that it will not compute.
+fn constants_in_all_parts_of_a_table(a: &Arena) -> Result<()> {
+    const TABLES: &str = "SET ROLE ap_bob;
+        CREATE DOMAIN public.ap_one AS int DEFAULT public.ap_says('default of a domain') CHECK (public.ap_says('domain') = 1);
+        SET ROLE ap_alice; SET search_path = public;
+        CREATE TABLE ap_parent(id ap_one PRIMARY KEY, v int DEFAULT ap_says('default') CHECK (ap_says('check') = 1), d ap_one,
+          g ap_one GENERATED ALWAYS AS (id + ap_says('generated')) STORED UNIQUE DEFERRABLE);
+        CREATE TABLE ap_child(id ap_one REFERENCES ap_parent ON UPDATE CASCADE ON DELETE CASCADE,
+          g int GENERATED ALWAYS AS (id + ap_says('generated in a partition')) STORED CHECK (g > ap_says('check of a partition')))
+          PARTITION BY LIST (id);
+        CREATE TABLE ap_first PARTITION OF ap_child FOR VALUES IN (1); CREATE TABLE ap_rest PARTITION OF ap_child DEFAULT;
+        CREATE INDEX ON ap_child(id);
+        ALTER TABLE ap_parent ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+        CREATE POLICY p ON ap_parent USING (ap_says('policy') = 1);
+        CREATE TRIGGER t AFTER INSERT OR UPDATE OR DELETE ON ap_parent FOR EACH ROW WHEN (ap_says('trigger') = 1) EXECUTE FUNCTION ap_fires();
+        CREATE RULE r AS ON DELETE TO ap_parent DO ALSO SELECT ap_says('rule') WHERE false;
+        GRANT ALL ON ap_parent, ap_child TO ap_bob";
+    make_roles(a)?;
+    a.run(1, TABLES)?;
+    let (bob, mut elsewhere) = (a.on(2)?, Vec::new());
+    bob.run("SET ROLE ap_bob")?;
+    for write in [
+        "INSERT INTO ap_parent VALUES (1), (2), (3)",
+        "INSERT INTO ap_child VALUES (1), (2), (3)",
+        "UPDATE ap_parent SET v = 2",
+        "UPDATE ap_parent SET id = id + 10",
+        "INSERT INTO ap_parent VALUES (11) ON CONFLICT (id) DO UPDATE SET id = 1",
+        "SELECT FROM ap_parent, ap_child FOR UPDATE; INSERT INTO ap_child VALUES (12)",
+        "DELETE FROM ap_parent WHERE id = 12",
+        "TRUNCATE ap_parent, ap_child",
+    ] {
+        let said = Said::now(a);
+        bob.run(write)?;
+        let heard = said.since(a)?.into_iter().filter(|(node, _)| *node != 2);
+        elsewhere.extend(heard.map(|(node, text)| format!("{write}: on node {node} {text}")));
+    }
+    a.run(1, GONE)?;
+    ensure!(elsewhere.is_empty(), "{}", elsewhere.join("\n"));
+    Ok(())
 }

@@ -119,7 +119,8 @@ pub unsafe fn insert_index_entries(
             relinfo,
             slot,
             estate,
-            update.is_some(),
+            // For its hint to indexes the server would prepare generating expressions, and call users' functions.
+            false,
             !tolerant.is_null(),
             none.cast(),
             tolerant,

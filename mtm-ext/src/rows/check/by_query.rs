@@ -9,6 +9,7 @@ use pgrx::pg_sys::{self, Oid};
 use crate::pg::catalog::qualified_name;
 use crate::pg::compat::attributes;
 use crate::pg::rights::{self, User};
+use crate::pg::sqlrun;
 use crate::rows::{error, function_rights, query_as_owner, target};
 
 /// How many plans are kept.
@@ -300,7 +301,8 @@ impl Plans {
         question.lock_schemas();
         let before =
             function_rights::adopt(question.table, crate::rows::function_timeout::Work::Search);
-        let answer = rights::acting_as(User::of_owner(question.table).past_policies(), execute);
+        let owner = User::of_owner(question.table).past_policies();
+        let answer = sqlrun::without_constraint_exclusion(|| rights::acting_as(owner, execute));
         before.restore();
         answer
     }

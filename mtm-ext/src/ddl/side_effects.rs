@@ -124,6 +124,8 @@ pub(super) unsafe fn skips_statement(
         && unsafe {
             // The tables that it makes come as parts of it.
             tag((*pstmt).utilityStmt) == NodeTag::T_ImportForeignSchemaStmt
+                // Where it makes one is open until its functions have run.
+                || super::create_table_as::may_create((*pstmt).utilityStmt)
                 || capture::concerns_others(pstmt, query, false)
                 || copies_past_triggers((*pstmt).utilityStmt)
         };

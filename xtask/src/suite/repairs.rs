@@ -34,6 +34,7 @@ checks!("repairs":
     no_schema_is_lent_to_his_functions,
     no_schema_is_lent_to_his_queries,
     a_lent_schema_stays_its_owners,
+    his_functions_make_no_table,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -578,6 +579,27 @@ fn no_schema_is_lent_to_his_queries(a: &Arena) -> Result<()> {
     });
     a.run(1, "DROP SCHEMA rep_a, rep_b CASCADE; DROP OWNED BY rep_bob; DROP ROLE rep_bob")?;
     ensure!(states == ["42501", "42501", ""], "{states:?}");
+    Ok(())
+}
+
+/// Not by EXPLAIN ANALYZE either, of one that looks temporary until it is planned.
+fn his_functions_make_no_table(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, &format!(
+        "{BOB}; CREATE FUNCTION rep_b.turns() RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           RETURN set_config('search_path', 'rep_a', true); END $$;
+         CREATE FUNCTION rep_b.makes() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN SET LOCAL search_path = pg_temp;
+           EXECUTE 'EXPLAIN ANALYZE CREATE TABLE made AS SELECT rep_b.turns()'; RETURN true; END $$;
+         RESET ROLE; CREATE TABLE rep_a.t AS SELECT 1 AS id; ALTER TABLE rep_a.t OWNER TO rep_bob"
+    ))?;
+    let admin = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?.patience(PATIENCE);
+    admin.run("BEGIN; SELECT mtm.repair_definition('rep_bob', 'ALTER TABLE rep_a.t ADD CHECK (rep_b.makes())', 'rep_a')")?;
+    let made = admin.one("SELECT to_regclass('rep_a.made') IS NOT NULL")?;
+    admin.run("ROLLBACK")?;
+    a.run(1, "DROP SCHEMA rep_a, rep_b CASCADE; DROP OWNED BY rep_bob; DROP ROLE rep_bob")?;
+    ensure!(made == "f", "he has made a table where he may not");
     Ok(())
 }
 

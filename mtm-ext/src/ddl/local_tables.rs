@@ -8,7 +8,7 @@ use super::effects::Effects;
 use super::permission_checks::{self, Right};
 use crate::guc;
 use crate::pg::parse::{self, bytes, elements, oids, tag};
-use crate::pg::{catalog, session, shmem, sqlrun, sys};
+use crate::pg::{catalog, inheritance, session, shmem, sqlrun, sys};
 use crate::report;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag};
@@ -162,28 +162,11 @@ const PARENTS: u32 = 2611;
 
 /// The partition of a table that is being detached; there is at most one.
 fn leaving_partition(table: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    const BY_PARENT: u32 = 2187;
-    /// A row of that catalog.
-    #[repr(C)]
-    struct Row {
-        child: pg_sys::Oid,
-        _parent: pg_sys::Oid,
-        _number: i32,
-        is_leaving: bool,
-    }
-    let mut found = None;
-    // SAFETY: look-ups inside a transaction, in a catalog with such rows.
-    unsafe {
-        if pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_PARTITIONED_TABLE {
-            let (key, none) = ([(2, table)], core::ptr::null_mut());
-            catalog::scan(PARENTS.into(), Some(BY_PARENT.into()), key, none, |row| {
-                let row = pg_sys::GETSTRUCT(row).cast::<Row>();
-                found = (*row).is_leaving.then_some((*row).child);
-                found.is_some()
-            });
-        }
-    }
-    found
+    // SAFETY: a cache look-up inside a transaction.
+    let has_parts =
+        unsafe { pg_sys::get_rel_relkind(table) } as u8 == pg_sys::RELKIND_PARTITIONED_TABLE;
+    let mut parts = has_parts.then(|| inheritance::children(table))?.into_iter();
+    parts.find(|part| part.is_leaving).map(|part| part.oid)
 }
 
 /// Whether rows of this table stay on this node. Inside a transaction, or while decoding one.
@@ -360,7 +343,7 @@ pub(super) unsafe fn at_stake(stmt: *const pg_sys::Node) -> Vec<AtStake> {
             let mut parts = vec![parse::look_up(detached.name)];
             if is_local(table) {
                 // The name may be another partition's when the server has its lock.
-                parts.extend(catalog::with_children(vec![table]));
+                parts.extend(inheritance::with_children(vec![table]));
             }
             let leaving = |part| AtStake { table: part, is_partition: true, leaves: Some(table) };
             return parts.into_iter().map(leaving).collect();
@@ -373,7 +356,7 @@ pub(super) unsafe fn at_stake(stmt: *const pg_sys::Node) -> Vec<AtStake> {
         if !is_local(table) {
             return Vec::new();
         }
-        AtStake::of(catalog::with_children(vec![table]))
+        AtStake::of(inheritance::with_children(vec![table]))
     }
 }
 

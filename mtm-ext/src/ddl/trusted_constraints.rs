@@ -7,7 +7,7 @@
 
 use super::{applying, local_tables, replay_timeout, table_rewrite};
 use crate::pg::parse::{elements, look_up, tag};
-use crate::pg::{catalog, compat, next_hook};
+use crate::pg::{compat, inheritance, next_hook};
 use pgrx::pg_sys::{self, NodeTag};
 use std::ffi::CStr;
 
@@ -33,7 +33,7 @@ pub(super) unsafe fn unless_rows_are_own(stmt: *mut pg_sys::AlterTableStmt) {
             return;
         }
         let table = look_up((*stmt).relation);
-        let family = || catalog::with_children(vec![table]);
+        let family = || inheritance::with_attached(table);
         if table == pg_sys::InvalidOid || !family().into_iter().any(has_own_rows) {
             constraints(stmt);
         }

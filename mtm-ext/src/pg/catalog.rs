@@ -6,7 +6,6 @@ use crate::report;
 use mtm_core::NodeId;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
-use std::collections::HashSet;
 use std::ffi::CString;
 
 /// Looks at the rows of a catalog whose columns (as scan keys count them) have these values, until `is_wanted`
@@ -86,30 +85,6 @@ pub fn roles() -> Vec<Oid> {
             all.push((*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_authid>()).oid);
             false
         });
-    }
-    all
-}
-
-/// These tables and all that inherit from them, also partitions that are being detached. Nothing is locked: the
-/// server's own search fails then at one that is dropped meanwhile.
-pub fn with_children(mut all: Vec<Oid>) -> Vec<Oid> {
-    /// `pg_inherits`, and its index by parent.
-    const INHERITS: u32 = 2611;
-    const BY_PARENT: u32 = 2187;
-    let (mut seen, mut next) = (all.iter().copied().collect::<HashSet<_>>(), 0);
-    while let Some(&parent) = all.get(next) {
-        next += 1;
-        let (first, now) = (all.len(), core::ptr::null_mut());
-        // SAFETY: inside a transaction. A row of that catalog has the child, and then the parent.
-        unsafe {
-            scan(INHERITS.into(), Some(BY_PARENT.into()), [(2, parent)], now, |row| {
-                let child = *pg_sys::GETSTRUCT(row).cast::<Oid>();
-                all.extend(seen.insert(child).then_some(child));
-                false
-            });
-        }
-        // As the server locks them.
-        all[first..].sort_unstable_by_key(|child| child.to_u32());
     }
     all
 }

@@ -18,6 +18,7 @@ mod dns;
 pub mod encoding;
 pub mod held_answer;
 pub mod index_state;
+pub mod inheritance;
 pub mod lock_queue;
 pub mod lockwait;
 pub mod next_hook;

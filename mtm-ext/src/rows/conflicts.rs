@@ -1,6 +1,6 @@
 //! Which transactions meet on a table: what its indexes and foreign keys say of that.
 
-use crate::pg::catalog;
+use crate::pg::{catalog, inheritance};
 use std::collections::HashMap;
 use std::ffi::CStr;
 
@@ -258,7 +258,7 @@ unsafe fn children(rel: pg_sys::Relation, stamp: &mut Stamp) -> Vec<u64> {
             (t.tgisinternal && is_of_key).then_some(t.tgconstrrelid)
         };
         let tables: Vec<Oid> = triggers(rel).filter_map(referring).collect();
-        for child in catalog::with_children(tables) {
+        for child in inheritance::with_children(tables) {
             stamp.depends_on(child);
             all.extend(name_of_rows(child));
         }

@@ -1,7 +1,7 @@
 //! Tables that change with other objects: what is dropped with a type, a function or a schema.
 
 use crate::ddl::temporary_dependencies;
-use crate::pg::catalog;
+use crate::pg::inheritance;
 use crate::pg::parse::{bytes, tag};
 use pgrx::pg_sys::{self, DropBehavior, NodeTag, ObjectType, Oid};
 use std::ffi::CString;
@@ -80,7 +80,7 @@ pub(super) fn with_same_columns(relation: Oid) -> Vec<Oid> {
                 }
             }
         }
-        catalog::with_children(all)
+        inheritance::with_children(all)
     }
 }
 

@@ -5,7 +5,7 @@ use super::views;
 use crate::pg::encoding::SqlText;
 use crate::pg::parse::{bytes, elements, look_up, oids, tag};
 use crate::pg::spi::Spi;
-use crate::pg::{catalog, compat, sqlrun, sys};
+use crate::pg::{catalog, compat, inheritance, sqlrun, sys};
 use core::ffi::c_char;
 use pgrx::pg_sys::{self, AlterTableType, ConstrType, NodeTag, ObjectType, Oid};
 use pgrx::spi;
@@ -241,7 +241,7 @@ impl Tables {
 
     /// What inherits from a table.
     fn parts(&mut self, table: Oid, mode: i32) {
-        catalog::with_children(vec![table]).into_iter().for_each(|part| self.add(part, mode));
+        inheritance::with_attached(table).into_iter().for_each(|part| self.add(part, mode));
     }
 
     /// Tables to which the foreign keys of a definition refer.

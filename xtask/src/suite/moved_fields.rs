@@ -47,7 +47,8 @@ fn by_a_view_whose_name_changes_its_meaning(a: &Arena) -> Result<()> {
         "BEGIN; CREATE OR REPLACE VIEW v AS SELECT 1 AS a WHERE '{1}'::mf_view.turn[] IS NOT NULL",
     )?;
     eve.run("SELECT a FROM mf_view.v")?;
-    gives_up(&a.on(1)?, "BEGIN; LOCK mf_viewed IN ROW EXCLUSIVE MODE")
+    gives_up(&a.on(1)?, "BEGIN; LOCK mf_viewed IN ROW EXCLUSIVE MODE")?;
+    Ok(eve.run("ROLLBACK; DROP DOMAIN mf_view.turn").map(drop)?)
 }
 
 /// Without any lock: the field is added on one node, by hand.
@@ -75,7 +76,7 @@ fn between_two_applied_rows(a: &Arena) -> Result<()> {
         Ok(two.run("ALTER TYPE mf_late.empty ADD ATTRIBUTE a mf_late.d; COMMIT").map(drop)?)
     })?;
     admin(a, 2)?.run("ALTER TYPE mf_late.empty DROP ATTRIBUTE a")?;
-    a.run(1, "DROP TABLE mf_rows; DROP TYPE mf_late.empty")?;
+    a.run(1, "DROP TABLE mf_rows; DROP TYPE mf_late.empty, mf_late.d")?;
     let said = format!("{ended:?}");
     ensure!(ended.is_err_and(|error| error.state == "40001") && !said.contains("run as"), "{said}");
     Ok(())

@@ -243,7 +243,11 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
         current_user: context::role_name(owner.role()),
         security_context: owner.security_context(),
         text: as_database(&format!("DO LANGUAGE plpgsql {}", quoted(&body))),
-        settings: vec![(b"search_path".to_vec(), b"pg_catalog, pg_temp".to_vec())],
+        settings: vec![
+            (b"search_path".to_vec(), b"pg_catalog, pg_temp".to_vec()),
+            // The planner would call functions of checks, and of other owners' partition keys.
+            (b"constraint_exclusion".to_vec(), b"off".to_vec()),
+        ],
     }));
     emit(&Message::End);
 }

@@ -20,6 +20,7 @@ checks!("applied_as":
     functions_in_closed_schemas,
     constants_of_domains,
     constants_in_all_parts_of_a_table,
+    constants_in_the_key_of_an_ancestor,
     settings_of_functions,
     rows_of_unlogged_tables,
     settings_where_unlogged_rows_are_read,
@@ -571,5 +572,40 @@ fn constants_in_all_parts_of_a_table(a: &Arena) -> Result<()> {
     }
     a.run(1, GONE)?;
     ensure!(elsewhere.is_empty(), "{}", elsewhere.join("\n"));
+    Ok(())
+}
+
+/// The origin plans no query for which the server reads the limits of her partitions.
+fn constants_in_the_key_of_an_ancestor(a: &Arena) -> Result<()> {
+    make_roles(a)?;
+    a.run(
+        1,
+        "CREATE ACCESS METHOD ap_heap TYPE TABLE HANDLER heap_tableam_handler;
+         SET ROLE ap_alice; SET search_path = public;
+         CREATE TABLE ap_root(id int) PARTITION BY LIST ((id * ap_says('key')));
+         CREATE TABLE ap_mid PARTITION OF ap_root (PRIMARY KEY (id)) FOR VALUES IN (1) PARTITION BY LIST (id);
+         CREATE TABLE ap_leaf PARTITION OF ap_mid FOR VALUES IN (1); CREATE TABLE ap_child(id int REFERENCES ap_mid DEFERRABLE);
+         CREATE UNLOGGED TABLE ap_unlogged PARTITION OF ap_root FOR VALUES IN (2);
+         INSERT INTO ap_leaf VALUES (1); RESET ROLE; ALTER TABLE ap_root OWNER TO ap_bob",
+    )?;
+    let configure = |value: &str| {
+        a.ids().into_iter().try_for_each(|id| {
+            a.run(id, &format!("ALTER SYSTEM SET constraint_exclusion = {value}"))?;
+            a.run(id, "SELECT pg_reload_conf()").map(drop)
+        })
+    };
+    configure("on")?;
+    let heard = [
+        "ALTER TABLE ap_unlogged SET LOGGED",
+        "DELETE FROM ap_leaf; ALTER TABLE ap_leaf SET ACCESS METHOD ap_heap",
+    ]
+    .map(|change| {
+        let said = Said::now(a);
+        a.run(2, &format!("SET ROLE ap_alice; SET constraint_exclusion = partition; {change}"))?;
+        said.since(a)
+    });
+    configure("DEFAULT")?;
+    a.run(1, &format!("{GONE}; DROP ACCESS METHOD ap_heap"))?;
+    ensure!(heard.iter().all(|one| one.as_ref().is_ok_and(Vec::is_empty)), "{heard:?}");
     Ok(())
 }

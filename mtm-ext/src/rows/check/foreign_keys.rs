@@ -357,7 +357,8 @@ pub(super) unsafe fn check_whole(constraint: &Constraint, plans: &mut Plans) {
             let is_one = all_belong_to(key.child, owner) && all_belong_to(key.parent, owner);
             let joint = || {
                 let check = || pg_sys::RI_Initial_Check(&mut trigger, child, parent);
-                rights::acting_as(rights::User::current().past_policies(), check)
+                let user = rights::User::current().past_policies();
+                crate::pg::sqlrun::without_constraint_exclusion(|| rights::acting_as(user, check))
             };
             if !is_one || !function_rights::call(child, joint) {
                 if (*(*child).rd_rel).relkind as u8 == pg_sys::RELKIND_PARTITIONED_TABLE {

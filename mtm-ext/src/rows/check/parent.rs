@@ -195,12 +195,14 @@ unsafe fn hold_in_partitions(
     }
 }
 
-/// Whether a locked table and all its partitions, which are locked for that, have this owner.
+/// Whether a locked table and all its partitions, which are locked for that, have this owner. Also those above
+/// a partitioned one: the planner reads their keys.
 pub(super) fn all_belong_to(table: Oid, owner: Oid) -> bool {
     let tables = match relkind(table) {
         // SAFETY: inside a transaction; a list of OIDs.
         pg_sys::RELKIND_PARTITIONED_TABLE => unsafe {
-            oids(sys::find_all_inheritors(table, LOCK, core::ptr::null_mut()))
+            let below = oids(sys::find_all_inheritors(table, LOCK, core::ptr::null_mut()));
+            [below, oids(compat::get_partition_ancestors(table))].concat()
         },
         _ => vec![table],
     };

@@ -90,7 +90,9 @@ impl Target {
                 if column.key {
                     keys.push(columns.len());
                 }
-                columns.push(TakeColumn::new(at, att, context));
+                // A stored value need not fit its column's precision, and must stay what the origin has checked.
+                let typmod = if column.typmod == att.atttypmod { -1 } else { att.atttypmod };
+                columns.push(TakeColumn::new(at, att, typmod, context));
             }
             let lacks = |generated: bool| {
                 let here = attributes.iter().enumerate();
@@ -212,6 +214,7 @@ impl TakeColumn {
     unsafe fn new(
         at: usize,
         att: &pg_sys::FormData_pg_attribute,
+        typmod: i32,
         context: pg_sys::MemoryContext,
     ) -> Self {
         // SAFETY: catalog lookups; the functions' memory is the target's.
@@ -223,7 +226,7 @@ impl TakeColumn {
                 at,
                 attnum: att.attnum,
                 shape: types::shape(att.atttypid),
-                typmod: att.atttypmod,
+                typmod,
                 receive: None,
                 input,
                 named: Named::of(att.atttypid),

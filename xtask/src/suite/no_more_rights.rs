@@ -27,6 +27,7 @@ checks!("no_more_rights":
     roles_that_others_may_not_rename,
     rows_of_a_table_with_a_chosen_name,
     cast_of_a_foreign_key,
+    values_that_do_not_fit_their_column,
 );
 
 const SOON: Duration = Duration::from_secs(30);
@@ -454,4 +455,24 @@ fn no_bound_travels_as_an_expression(a: &Arena) -> Result<()> {
     let port = a.cluster.node(1)?.port;
     a.run(2, &format!("INSERT INTO n_spelled VALUES ('{port}')"))?;
     a.expect("SELECT count(*) FROM n_commented", "1")
+}
+
+/// The server trusts a cast that takes the column's precision. Peers that rounded would store what no check has seen.
+fn values_that_do_not_fit_their_column(a: &Arena) -> Result<()> {
+    const CAST: &str =
+        "CREATE CAST (nr_unfit.w AS numeric) WITH FUNCTION nr_unfit.raw AS ASSIGNMENT";
+    let eve = super::on_the_side::owner(a, "nr_unfit")?;
+    eve.run(
+        "CREATE TYPE w AS (v numeric); CREATE FUNCTION raw(w, int) RETURNS numeric LANGUAGE plpgsql AS 'BEGIN RETURN $1.v; END';
+         CREATE TABLE t(level numeric(2) PRIMARY KEY CHECK (level < 9), levels numeric(2)[])",
+    )?;
+    a.run(1, CAST)?;
+    eve.run("INSERT INTO t VALUES (ROW(8.6)::w, ARRAY[ROW(8.6)::w]); DROP CAST (w AS numeric)")?;
+    a.expect("TABLE nr_unfit.t", "8.6,{8.6}")?;
+    if a.cluster.kind == Kind::Multimaster {
+        let error = eve.refused(CAST)?;
+        ensure!(error.state == "42501", "{error}");
+    }
+    eve.run("CREATE FUNCTION plain(w) RETURNS numeric RETURN $1.v; CREATE CAST (w AS numeric) WITH FUNCTION plain")?;
+    Ok(eve.run("DROP TABLE t; DROP TYPE w CASCADE").map(drop)?)
 }

@@ -1,6 +1,6 @@
 //! Whether this process is executing a peer's statement, and whether it may still refuse it.
 
-use super::flag::Flag;
+use crate::pg::flag::Flag;
 use crate::pg::parse::elements;
 use pgrx::{PgSqlErrorCode, ereport, pg_sys};
 use std::cell::Cell;

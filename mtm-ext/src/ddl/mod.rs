@@ -50,7 +50,6 @@ mod dropped_roles;
 mod effects;
 mod enums;
 mod expressions;
-mod flag;
 mod from_current;
 mod generated_names;
 mod grant;

@@ -4,10 +4,10 @@
 //! these functions answer NULL, with which every CHECK is content. Where their answers last, as in an index, that is out
 //! of use on this node until somebody builds it anew.
 
-use super::flag::Flag;
 use super::{
     applying, local_tables, skip_statement, table_rewrite, touched_relations, trusted_constraints,
 };
+use crate::pg::flag::Flag;
 use crate::pg::parse::{bytes, c_text, elements, parse_one, quoted, tag};
 use crate::pg::{catalog, parse, spi};
 use crate::{report, rows};

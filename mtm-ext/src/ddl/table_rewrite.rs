@@ -3,9 +3,9 @@
 //! Tables that ALTER TABLE rewrites with values that only their origin knows, and materialized
 //! views: emptied on a peer, since the rows follow.
 
-use super::flag::Flag;
 use super::permission_checks::{Right, locked};
 use crate::pg::compat;
+use crate::pg::flag::Flag;
 use crate::pg::parse::oids;
 use pgrx::pg_sys;
 use std::cell::{Cell, RefCell};

@@ -16,6 +16,7 @@ pub mod connecting;
 pub mod control_file;
 mod dns;
 pub mod encoding;
+pub mod flag;
 pub mod held_answer;
 pub mod index_state;
 pub mod inheritance;

@@ -14,6 +14,7 @@ use pgrx::pg_sys::{self, Oid};
 use super::invalidation::Stamp;
 use super::{nested_types, types};
 use crate::pg::catalog;
+use crate::pg::flag::Flag;
 
 /// Domains among the types of a table's columns and of what these contain.
 #[derive(Default)]
@@ -78,13 +79,7 @@ pub(crate) fn unchecked<R>(typid: Oid, work: impl FnOnce() -> R) -> R {
 
 /// Runs `work`, which reads values of a type whose domains are hidden.
 pub(super) fn reading<R>(typid: Oid, work: impl FnOnce() -> R) -> R {
-    struct Before(Option<Oid>);
-    impl Drop for Before {
-        fn drop(&mut self) {
-            READ.set(self.0);
-        }
-    }
-    let _before = Before(READ.replace(Some(typid)));
+    let _read = Flag::set(&READ, Some(typid));
     work()
 }
 

@@ -233,7 +233,8 @@ unsafe fn drop(stmt: *const pg_sys::DropStmt, flags: Flags) -> bool {
             // SAFETY: a variable of this process.
             check(index, Right::Drop, unsafe { pg_sys::GetUserId() });
             let lock = pg_sys::ShareUpdateExclusiveLock.cast_signed();
-            // SAFETY: the server's own lock, a moment earlier: it does not expect the index to go during the wait.
+            // The server's own lock, a moment earlier: it does not expect the index to go during the wait.
+            // SAFETY: inside a transaction any OID can be locked, also one that is gone by then.
             unsafe { pg_sys::LockRelationOid(table_of(index), lock) };
             keep_name(index);
             changed_objects::leave_out(pg_sys::RelationRelationId, index);

@@ -5,15 +5,15 @@ use std::thread::LocalKey;
 
 /// Gives the flag its former value back when it is dropped, also after an ERROR.
 #[must_use]
-pub(super) struct Flag(&'static LocalKey<Cell<bool>>, bool);
+pub(crate) struct Flag<T: Copy + 'static = bool>(&'static LocalKey<Cell<T>>, T);
 
-impl Flag {
-    pub(super) fn set(flag: &'static LocalKey<Cell<bool>>, value: bool) -> Self {
+impl<T: Copy> Flag<T> {
+    pub(crate) fn set(flag: &'static LocalKey<Cell<T>>, value: T) -> Self {
         Self(flag, flag.replace(value))
     }
 }
 
-impl Drop for Flag {
+impl<T: Copy> Drop for Flag<T> {
     fn drop(&mut self) {
         self.0.set(self.1);
     }

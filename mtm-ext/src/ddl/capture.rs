@@ -1,5 +1,6 @@
 //! Capturing a schema change on its origin: whether it goes to the peers, and its message in the log.
 
+use super::announcement::{Announcement, awaits_effect};
 use super::captured::Captured;
 use super::classify::{Scope, command_tag, concerns_nobody, scope};
 use super::if_exists::{does_nothing, drops_nothing};
@@ -19,7 +20,7 @@ use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, NodeTag};
 use std::ffi::c_char;
 
-/// Announces a statement that is about to run, if it goes to the peers. An `imported` foreign table
+/// Announces a statement that is about to run, or leaves that to its first effect, if it goes to the peers. An `imported` foreign table
 /// has been written by its wrapper.
 ///
 /// # Safety
@@ -60,7 +61,9 @@ pub(crate) unsafe fn before(
         // SAFETY: as above.
         Scope::Everywhere if unsafe { concerns_nobody(stmt) } => None,
         // SAFETY: as above.
-        Scope::Everywhere if crate::guc::guesses() && unsafe { does_nothing(stmt) } => {
+        Scope::Everywhere
+            if crate::guc::guesses() && unsafe { !awaits_effect(stmt) && does_nothing(stmt) } =>
+        {
             Some(Captured::Skipped)
         }
         // SAFETY: as above.
@@ -195,7 +198,11 @@ pub(super) unsafe fn past_the_cluster(
 /// Says what is to be said after the statement has run.
 pub(crate) fn after(captured: Captured) {
     match captured {
-        Captured::Nothing | Captured::Skipped | Captured::Temporary(_) | Captured::Here => {}
+        Captured::Nothing
+        | Captured::Pending(_)
+        | Captured::Skipped
+        | Captured::Temporary(_)
+        | Captured::Here => {}
         Captured::End => {
             emit(&Message::End);
             crate::rows::custom_settings::after_rewrite();
@@ -229,17 +236,21 @@ unsafe fn announce(stmt: *mut pg_sys::Node, text: Vec<u8>) -> Option<Captured> {
     let mut settings = context::settings();
     // SAFETY: as the caller promises.
     unsafe { from_current::add(stmt, &mut settings) };
-    mark_replicable();
     // SAFETY: as the caller promises.
-    unsafe { owned_objects::announce(stmt) };
-    revoked_rights::announce(&shipment.text);
-    announce_shipment(shipment, settings)
+    let (owned, awaits) = unsafe { (owned_objects::list(stmt), awaits_effect(stmt)) };
+    let lists = owned.into_iter().chain(revoked_rights::list(&shipment.text)).collect();
+    let announcement = Announcement { lists, statement: statement(shipment, settings) };
+    Some(if awaits {
+        Captured::Pending(Box::new(announcement))
+    } else {
+        Captured::announced(announcement)
+    })
 }
 
-fn announce_shipment(shipment: Shipment, settings: Vec<(Vec<u8>, Vec<u8>)>) -> Option<Captured> {
+fn statement(shipment: Shipment, settings: Vec<(Vec<u8>, Vec<u8>)>) -> Statement {
     let identity = context::identity();
     let (transaction_time, statement_time) = context::times();
-    let statement = Statement {
+    Statement {
         rows: shipment.rows,
         flags: shipment.flags,
         transaction_time,
@@ -249,14 +260,7 @@ fn announce_shipment(shipment: Shipment, settings: Vec<(Vec<u8>, Vec<u8>)>) -> O
         security_context: identity.security_context,
         text: shipment.text,
         settings,
-    };
-    let ends = statement.rows != Rows::Ordinary;
-    mark_replicable();
-    if statement.rows == Rows::WithRewritten {
-        crate::rows::custom_settings::before_rewrite();
     }
-    emit(&Message::Statement(statement));
-    Some(if ends { Captured::End } else { Captured::Nothing })
 }
 
 /// Announces a statement about roles and the like, from a session of another database.
@@ -272,5 +276,6 @@ pub(super) unsafe fn announce_global(stmt: *mut pg_sys::Node, text: Vec<u8>) {
     context::keep_common(&mut settings);
     // SAFETY: as above.
     unsafe { from_current::add(stmt, &mut settings) };
-    announce_shipment(Shipment { text, rows: Rows::Ordinary, flags: Flags::NONE }, settings);
+    let shipment = Shipment { text, rows: Rows::Ordinary, flags: Flags::NONE };
+    Announcement { lists: Vec::new(), statement: statement(shipment, settings) }.write();
 }

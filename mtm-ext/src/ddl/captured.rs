@@ -1,5 +1,6 @@
 //! What is left to say to the peers when a captured statement has run.
 
+use super::announcement::Announcement;
 use mtm_logrep::ddl::Statement;
 use pgrx::pg_sys::Oid;
 
@@ -24,6 +25,8 @@ pub(super) type Mark = [Oid; 2];
 pub(crate) enum Captured {
     /// Nothing.
     Nothing,
+    /// All of it, once it has an effect.
+    Pending(Box<Announcement>),
     /// That it has ended.
     End,
     /// That the rows of the table that it makes stay here: the other nodes do not have it.
@@ -41,4 +44,23 @@ pub(crate) enum Captured {
     Repaired(Vec<Name>),
     /// What CLUSTER or VACUUM FULL has changed in the catalog.
     Maintained(Before),
+}
+
+impl Captured {
+    /// Announces a statement.
+    pub(super) fn announced(announcement: Announcement) -> Self {
+        let has_end = announcement.has_end();
+        announcement.write();
+        if has_end { Self::End } else { Self::Nothing }
+    }
+
+    /// Whether the statement's end is announced. `None` unless peers execute it as it is, if it does anything.
+    pub(super) fn has_end(&self) -> Option<bool> {
+        match self {
+            Self::Nothing => Some(false),
+            Self::End => Some(true),
+            Self::Pending(announcement) => Some(announcement.has_end()),
+            _ => None,
+        }
+    }
 }

@@ -282,7 +282,7 @@ pub(super) unsafe fn compares(
         )
     };
     let travels = match applying::execution() {
-        Execution::Nothing => matches!(captured, Some(Captured::Nothing | Captured::End)),
+        Execution::Nothing => captured.and_then(Captured::has_end).is_some(),
         Execution::Schema | Execution::Committed => !part,
         Execution::Whole => false,
     };
@@ -301,6 +301,32 @@ pub(super) unsafe fn compares(
         note(statement, object, What::Altered);
     }
     // SAFETY: the caller's promise.
+    unsafe {
+        if !is_pending_drop(stmt, captured) {
+            note_losing_names(stmt, statement);
+        }
+    }
+    Some(statement)
+}
+
+/// Whether it is a DROP whose first effect will say that its names have found something.
+///
+/// # Safety
+/// `stmt` is a utility statement.
+pub(super) unsafe fn is_pending_drop(
+    stmt: *const pg_sys::Node,
+    captured: Option<&Captured>,
+) -> bool {
+    // SAFETY: the caller's promise.
+    matches!(captured, Some(Captured::Pending(_))) && unsafe { tag(stmt) } == NodeTag::T_DropStmt
+}
+
+/// Notes the names that a statement takes from its objects.
+///
+/// # Safety
+/// `stmt` is a utility statement that has changed nothing yet.
+pub(super) unsafe fn note_losing_names(stmt: *const pg_sys::Node, statement: usize) {
+    // SAFETY: the caller's promise.
     for (class, oid) in unsafe { grant_targets::losing_names(stmt) } {
         if oid != pg_sys::InvalidOid && !is_here_only(class, oid) {
             lock_holders::lock_schema_of(class, oid);
@@ -309,7 +335,6 @@ pub(super) unsafe fn compares(
             identity.into_iter().for_each(|one| note(statement, (class, oid), What::Named(one)));
         }
     }
-    Some(statement)
 }
 
 /// On the origin, after a statement that began with this command: notes where a DROP OWNED has taken rights away. What is

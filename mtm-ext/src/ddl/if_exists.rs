@@ -1,4 +1,5 @@
-//! Statements that have nothing to do here because of `IF EXISTS` or `IF NOT EXISTS`.
+//! Statements that have nothing to do here because of `IF EXISTS` or `IF NOT EXISTS`, where that cannot wait for their
+//! first effect ([`super::announcement`]): above all in sessions and functions that may not change the schema.
 
 use super::temporary_dependencies;
 use crate::pg::parse::{elements, look_up, tag};

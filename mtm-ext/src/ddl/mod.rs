@@ -1,6 +1,6 @@
 //! DDL: captured on its origin as text with its context, executed on the peers.
 //!
-//! A captured statement is announced by a transactional logical message *before* it runs, so it
+//! A captured statement is announced by a transactional logical message no later than at its first effect, so it
 //! stands in the log in order with the rows around it and vanishes with its subtransaction.
 //! Statements inside functions, DO blocks and event triggers are captured where they run; what
 //! the server itself derives from a statement (elements of CREATE SCHEMA, the sequence of a
@@ -29,6 +29,7 @@ pub(crate) use known_from_library;
 mod acl;
 mod add_column_default;
 mod adjustments;
+mod announcement;
 mod apply;
 mod applying;
 mod capture;

@@ -107,6 +107,9 @@ extern "C-unwind" fn note(
         pg_sys::ObjectAccessType::OAT_POST_ALTER,
         pg_sys::ObjectAccessType::OAT_DROP,
     ];
+    if changes.contains(&access) {
+        statement_stack::announce();
+    }
     if changes.contains(&access)
         && !(internal && access == pg_sys::ObjectAccessType::OAT_POST_ALTER)
     {

@@ -207,18 +207,18 @@ fn write(change: impl FnOnce(pg_sys::Relation)) {
     }
 }
 
-/// On the origin, before a statement goes to the peers: says what it is about, if it is one of these.
+/// On the origin, before a statement goes to the peers: the message that says what it is about, if it is one of these.
 ///
 /// # Safety
 /// `stmt` is a utility statement that is about to run.
-pub(super) unsafe fn announce(stmt: *const pg_sys::Node) {
+pub(super) unsafe fn list(stmt: *const pg_sys::Node) -> Option<Vec<u8>> {
     // SAFETY: the caller's promise.
-    let Some(set) = (unsafe { of(stmt) }) else { return };
-    if crate::guc::guesses() && session::writes(Protocol::THIRD) {
+    let set = unsafe { of(stmt) }?;
+    (crate::guc::guesses() && session::writes(Protocol::THIRD)).then(|| {
         let named = context::with_settings(&context::LITERALS, || set.named());
         let listed: Vec<_> = named.into_iter().map(|(name, _)| name).collect();
-        message::log(&owned::encode(&listed));
-    }
+        owned::encode(&listed)
+    })
 }
 
 /// On a peer: keeps a list for the statement that comes next.

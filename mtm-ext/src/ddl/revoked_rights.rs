@@ -24,12 +24,12 @@ thread_local! {
     static NEXT: RefCell<Vec<Right>> = const { RefCell::new(Vec::new()) };
 }
 
-/// On the origin, before a statement with this text goes to the peers: says what its user may do.
-pub(super) fn announce(text: &[u8]) {
+/// On the origin, before a statement with this text goes to the peers: the message that says what its user may do.
+pub(super) fn list(text: &[u8]) -> Option<Vec<u8>> {
     // SAFETY: a variable of this process.
     let role = unsafe { pg_sys::GetUserId() };
     if !session::writes(Protocol::THIRD) || rights::is_superuser(role) {
-        return;
+        return None;
     }
     let rights: Vec<_> = schemas()
         .into_iter()
@@ -44,9 +44,7 @@ pub(super) fn announce(text: &[u8]) {
             Right { schema: name, creates }
         })
         .collect();
-    if !rights.is_empty() {
-        message::log(&mtm_logrep::rights::encode(&rights));
-    }
+    (!rights.is_empty()).then(|| mtm_logrep::rights::encode(&rights))
 }
 
 /// All schemas on which rights can be lost.

@@ -16,6 +16,10 @@ use std::cell::{Cell, RefCell};
 pub(super) struct Running {
     /// What its capture leaves to be said.
     pub(super) captured: Option<Captured>,
+    /// Whether it is nobody else's business unless the server reports an effect.
+    pub(super) may_be_idle: bool,
+    /// The statement, if it is a DROP that is not announced yet.
+    pub(super) pending_drop: Option<*const pg_sys::Node>,
     /// That was for the other nodes, and not for a session that writes past them.
     pub(super) is_of_origin: bool,
     /// Whether the server has derived it from the statement around it.
@@ -97,6 +101,26 @@ pub(super) fn begin(running: Running) -> u64 {
     number
 }
 
+/// The innermost statement has an effect: announces it, if it has waited for that.
+pub(super) fn announce() {
+    let pending = RUNNING.with_borrow_mut(|all| {
+        let at = all.iter().rposition(|entry| !entry.running.is_part)?;
+        // In a subtransaction of one of its functions the announcement could be rolled back alone.
+        let entry = all.get_mut(at).filter(|entry| entry.level == level())?;
+        let captured = entry.running.captured.take_if(|it| matches!(it, Captured::Pending(_)))?;
+        Some((at, captured, entry.running.pending_drop.take()))
+    });
+    let Some((at, Captured::Pending(announcement), drop)) = pending else { return };
+    let (captured, number) = (Captured::announced(*announcement), changed_objects::statements());
+    change(|all| {
+        (all[at].running.captured, all[at].running.compared) = (Some(captured), Some(number))
+    });
+    if let Some(drop) = drop {
+        // SAFETY: it is running, and has dropped nothing yet.
+        unsafe { changed_objects::note_losing_names(drop, number) };
+    }
+}
+
 /// Notes an effect of the innermost statement, and of those of which that is a part. Returns why the whole statement
 /// was not announced, if so, unless the effect is to drop what that statement has made for itself.
 pub(super) fn note(effect: Effect) -> Option<Captured> {
@@ -157,11 +181,21 @@ pub(super) fn sends_rewritten_rows() -> bool {
 
 /// The statement has ended well; nothing if the transaction in which it began is over.
 pub(super) fn end(number: u64) -> Option<Running> {
-    change(|all| {
+    let is_unreported = change(|all| {
         let at = all.iter().rposition(|entry| entry.number == number)?;
         all.truncate(at + 1);
-        all.pop().map(|entry| entry.running)
-    })
+        let running = &mut all[at].running;
+        let is_pending = matches!(running.captured, Some(Captured::Pending(_)));
+        let is_idle = running.may_be_idle && running.effects.0.is_empty();
+        if is_idle && (running.refused.take().is_some() || is_pending) {
+            (running.captured, running.compared) = (Some(Captured::Skipped), None);
+        }
+        Some(is_pending && !is_idle)
+    })?;
+    if is_unreported {
+        announce();
+    }
+    change(|all| all.pop().map(|entry| entry.running))
 }
 
 /// The running transaction is being rolled back.

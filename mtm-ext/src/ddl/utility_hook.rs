@@ -4,8 +4,8 @@ use super::captured::Captured;
 use super::statement_stack::{self, Running};
 use super::two_phase_statements::{self, Course};
 use super::{
-    applying, capture, changed_objects, classify, concurrently, create_table_as, enums,
-    generated_names, import_foreign_schema, lock_holders, object_access, partition_bounds,
+    announcement, applying, capture, changed_objects, classify, concurrently, create_table_as,
+    enums, generated_names, import_foreign_schema, lock_holders, object_access, partition_bounds,
     redirected_calls, session, sets, shared_objects, side_effects, touched_relations, unannounced,
 };
 use crate::guc::guesses;
@@ -214,10 +214,13 @@ unsafe extern "C-unwind" fn before(
     let (pstmt, query) = listed.unwrap_or((pstmt, query));
     // SAFETY: the server's arguments.
     let look = || unsafe { look(pstmt, query, origin && !derived, imported, part && !imported) };
+    // SAFETY: the server's arguments.
+    let may_be_idle = origin && !derived && !imported && unsafe { may_be_idle(pstmt, query) };
     let mut running = match origin {
-        true => attempt(look),
+        true => attempt_with(may_be_idle, look),
         false => look(),
     };
+    running.may_be_idle = may_be_idle;
     (running.is_part, running.is_of_origin, running.renamed) = (part && !imported, origin, renamed);
     running.refused = running.refused.or(unsound);
     // SAFETY: the server's argument.
@@ -240,6 +243,15 @@ unsafe extern "C-unwind" fn before(
         course,
         number: statement_stack::begin(running),
         origin: origin && !derived,
+    }
+}
+
+/// Whether only its effects tell if a statement has done anything.
+unsafe fn may_be_idle(pstmt: *const pg_sys::PlannedStmt, query: *const c_char) -> bool {
+    // SAFETY: the caller hands on the server's arguments.
+    unsafe {
+        announcement::awaits_effect((*pstmt).utilityStmt)
+            && announcement::may_be_idle(&parse::own_text(pstmt, query))
     }
 }
 
@@ -349,9 +361,12 @@ unsafe fn look(
             matches!(tag(stmt), NodeTag::T_CreateExtensionStmt | NodeTag::T_AlterExtensionStmt);
         running.fires_in_script = pg_sys::creating_extension
             && pg_sys::command_tag_event_trigger_ok(pg_sys::CreateCommandTag(stmt));
-        if matches!(running.captured, Some(Captured::End)) && !running.of_extension {
+        running.pending_drop =
+            changed_objects::is_pending_drop(stmt, running.captured.as_ref()).then_some(stmt);
+        let has_end = running.captured.as_ref().and_then(Captured::has_end);
+        if has_end == Some(true) && !running.of_extension {
             running.rewrites = super::writes_in_rewrites::Rewrites::sent();
-        } else if matches!(running.captured, Some(Captured::Nothing)) {
+        } else if has_end == Some(false) {
             running.rewrites = super::writes_in_rewrites::Rewrites::unsent(stmt);
         }
     }
@@ -368,6 +383,14 @@ unsafe fn look(
 /// itself: then the error has its position and all its fields. Nothing is rolled back: once `look` has
 /// come upon a user's function, an error is raised at once.
 fn attempt(look: impl FnOnce() -> Running) -> Running {
+    attempt_with(false, look)
+}
+
+/// The same. If the statement `may_be_idle` our own refusals are put off, too: they count only if it does something.
+fn attempt_with(may_be_idle: bool, look: impl FnOnce() -> Running) -> Running {
+    let can_wait = |report: &ErrorReportWithLevel| {
+        is_about_statement(report) && super::harmless_look::is_harmless()
+    };
     let _look = super::harmless_look::Look::begin();
     let (mut user, mut security) = (pg_sys::InvalidOid, 0);
     // SAFETY: pointers to our variables; nest level and owner end below or with the transaction.
@@ -380,8 +403,9 @@ fn attempt(look: impl FnOnce() -> Running) -> Running {
     };
     let running = PgTryBuilder::new(AssertUnwindSafe(look))
         .catch_others(|error| match error {
-            CaughtError::PostgresError(ref report)
-                if is_about_statement(report) && super::harmless_look::is_harmless() =>
+            CaughtError::ErrorReport(_) if !may_be_idle => error.rethrow(),
+            CaughtError::PostgresError(ref report) | CaughtError::ErrorReport(ref report)
+                if can_wait(report) =>
             {
                 Running { refused: Some(error), ..Running::default() }
             }

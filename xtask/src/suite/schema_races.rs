@@ -800,9 +800,6 @@ fn what_was_not_announced(a: &Arena) -> Result<()> {
          CREATE EVENT TRIGGER sr_waits ON ddl_command_start EXECUTE FUNCTION sr.waits()",
     )?;
     for (before, statement, meanwhile) in [
-        ("", "DROP FUNCTION IF EXISTS f", "CREATE FUNCTION sr.f() RETURNS int RETURN 1"),
-        ("", "DROP TYPE IF EXISTS e", "CREATE TYPE sr.e AS ENUM ()"),
-        ("CREATE SCHEMA sr_other", "CREATE SCHEMA IF NOT EXISTS sr_other", "DROP SCHEMA sr_other"),
         ("CREATE TEMP TABLE t (a int)", "ALTER TABLE t DROP a", "CREATE TABLE sr.t (a int)"),
         ("CREATE TEMP TABLE u (a int)", "CREATE INDEX ON u (a)", "CREATE TABLE sr.u (a int)"),
         // Its list has been announced without this one.

@@ -12,21 +12,26 @@ use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag, ObjectType};
 use std::ffi::c_char;
 
+/// What a look at a statement has shown.
+pub(super) enum Looked {
+    /// This one is to be executed.
+    Runs(*mut pg_sys::PlannedStmt),
+    /// It is not announced since its names find nothing, and must find nothing when it runs.
+    Idle,
+}
+
 /// In a database that is not replicated: announces a statement that is about to run, if it concerns
-/// every node. Returns the statement to be executed, if that is another one.
+/// every node.
 ///
 /// # Safety
 /// The arguments are what the server handed to the utility hook.
-pub(super) unsafe fn before(
-    pstmt: *mut pg_sys::PlannedStmt,
-    query: *const c_char,
-) -> Option<*mut pg_sys::PlannedStmt> {
+pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, query: *const c_char) -> Looked {
     // SAFETY: the caller's promise.
     unsafe {
         keep_database((*pstmt).utilityStmt);
         refuse_on_copy((*pstmt).utilityStmt);
         if !other_databases::is_other_database() {
-            return None;
+            return Looked::Runs(pstmt);
         }
         super::lock_holders::lock_renamed_role((*pstmt).utilityStmt);
         let is_of_all = tag((*pstmt).utilityStmt) == NodeTag::T_DropOwnedStmt;
@@ -34,14 +39,17 @@ pub(super) unsafe fn before(
             granted::watch((*pstmt).utilityStmt, &Vec::new);
         }
         drop_owned::before((*pstmt).utilityStmt);
-        if !is_global((*pstmt).utilityStmt) || if_exists::does_nothing((*pstmt).utilityStmt) {
-            return None;
+        if !is_global((*pstmt).utilityStmt) {
+            return Looked::Runs(pstmt);
+        }
+        if if_exists::does_nothing((*pstmt).utilityStmt) {
+            return Looked::Idle;
         }
         if !other_databases::is_elsewhere() {
             if reach((*pstmt).utilityStmt) != Reach::Here {
                 writes_past_cluster::writes();
             }
-            return None;
+            return Looked::Runs(pstmt);
         }
         let hashed = passwords::with_verifier(pstmt);
         let stmt = (*hashed.unwrap_or(pstmt)).utilityStmt;
@@ -55,7 +63,7 @@ pub(super) unsafe fn before(
                 capture::announce_global(stmt, text);
             }
         }
-        hashed
+        Looked::Runs(hashed.unwrap_or(pstmt))
     }
 }
 

@@ -71,6 +71,21 @@ pub(super) fn after(captured: &Captured, effects: &Effects) {
     }
 }
 
+/// The same of its own objects, of which the server may report nothing.
+///
+/// # Safety
+/// `stmt` is a utility statement that has just run.
+pub(super) unsafe fn check_targets(captured: &Captured, stmt: *const pg_sys::Node) {
+    if local_objects(captured).is_none() {
+        return;
+    }
+    // SAFETY: the caller's promise.
+    for (class, object) in unsafe { super::grant_targets::objects(stmt) } {
+        let access = ObjectAccessType::OAT_POST_ALTER;
+        check(captured, Effect { access, class, object, column: 0, former_type: None });
+    }
+}
+
 /// What was found to need something temporary, if that or `IF EXISTS` has kept the statement here.
 fn local_objects(captured: &Captured) -> Option<&[(Oid, Oid)]> {
     match captured {

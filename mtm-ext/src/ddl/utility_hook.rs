@@ -162,8 +162,13 @@ unsafe extern "C-unwind" fn before(
         // SAFETY: the server's arguments.
         let number = unsafe { watch_unsent(pstmt, query, derived, imported) };
         // SAFETY: the server's arguments.
-        let hashed = unsafe { shared_objects::before(pstmt, query) };
-        return Begun { pstmt: hashed.unwrap_or(pstmt), number, ..nothing };
+        return match unsafe { shared_objects::before(pstmt, query) } {
+            shared_objects::Looked::Runs(pstmt) => Begun { pstmt, number, ..nothing },
+            shared_objects::Looked::Idle => {
+                let running = Running { captured: Some(Captured::Skipped), ..Running::default() };
+                Begun { number: statement_stack::begin(running), ..nothing }
+            }
+        };
     }
     let top_level = context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_TOPLEVEL;
 
@@ -490,6 +495,8 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     }
     if let Some(captured) = &running.captured {
         unannounced::after(captured, &running.effects);
+        // SAFETY: it has run.
+        unsafe { unannounced::check_targets(captured, stmt) };
     }
     // A role's objects get another owner wherever they are.
     // SAFETY: a utility statement.

@@ -39,6 +39,7 @@ mod endurance;
 mod failing;
 mod failover;
 mod features;
+mod first_effect;
 mod foreign;
 mod fresh_reads;
 mod grouped;
@@ -248,6 +249,7 @@ const GROUPS: &[&[Check]] = &[
     renames::CHECKS,
     moved_fields::CHECKS,
     dropped_meanwhile::CHECKS,
+    first_effect::CHECKS,
     role_settings::CHECKS,
     remote_calls::CHECKS,
     log_messages::CHECKS,

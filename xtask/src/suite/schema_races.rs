@@ -7,10 +7,8 @@ pub(super) mod random;
 use super::arena::Arena;
 use super::checks;
 use crate::session::SqlError;
-use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
 use random::pairs_by_lot;
-use std::time::Duration;
 
 checks!("schema_races":
     all_objects_of_a_schema,
@@ -46,7 +44,6 @@ checks!("schema_races":
     expressions_and_comments,
     refusals_name_the_object,
     without_guesses,
-    what_was_not_announced,
     pairs_by_lot,
 );
 
@@ -159,7 +156,7 @@ fn all(a: &Arena, races: &[Race]) -> Result<()> {
 }
 
 /// The same of races in which nobody is refused: the origin's list travels.
-fn all_commit(a: &Arena, races: &[Race]) -> Result<()> {
+pub(super) fn all_commit(a: &Arena, races: &[Race]) -> Result<()> {
     for race in races {
         for other in [1, 2] {
             let what = || format!("{} || {} on node {other}", race.open, race.meanwhile);
@@ -784,50 +781,6 @@ fn without_guesses(a: &Arena) -> Result<()> {
         );
         random::compare(a).with_context(what)?;
     }
-    reset(a)
-}
-
-/// A statement is not announced since it has nothing to do, or only with what is temporary. While it waits that
-/// changes: it must not act on its node alone.
-fn what_was_not_announced(a: &Arena) -> Result<()> {
-    reset(a)?;
-    // Stands still between the look at a statement and its execution.
-    a.run(
-        1,
-        "CREATE TABLE sr.gate (a int);
-         CREATE FUNCTION sr.waits() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
-           IF current_setting('application_name') = 'sr_waits' THEN PERFORM FROM sr.gate; END IF; END $$;
-         CREATE EVENT TRIGGER sr_waits ON ddl_command_start EXECUTE FUNCTION sr.waits()",
-    )?;
-    for (before, statement, meanwhile) in [
-        ("CREATE TEMP TABLE t (a int)", "ALTER TABLE t DROP a", "CREATE TABLE sr.t (a int)"),
-        ("CREATE TEMP TABLE u (a int)", "CREATE INDEX ON u (a)", "CREATE TABLE sr.u (a int)"),
-        // Its list has been announced without this one.
-        ("CREATE TABLE g (a int)", "DROP OWNED BY sr_one", "GRANT SELECT ON sr.g TO sr_one"),
-    ] {
-        let (session, gate) = (a.on(1)?.patience(Duration::from_secs(60)), a.on(1)?);
-        session.run(&format!("SET search_path = sr, pg_temp; {before}"))?;
-        session.run("SET application_name = sr_waits; SET multimaster.statement_retries = 0")?;
-        gate.run("BEGIN; LOCK sr.gate")?;
-        let (answer, changed) = Arena::both(
-            || session.run(statement),
-            || -> Result<()> {
-                until("it waits", Duration::from_secs(30), || {
-                    let waits = "SELECT count(*) FROM pg_locks WHERE relation = 'sr.gate'::regclass AND NOT granted";
-                    Ok((a.ask(1, waits)? == "1").then_some(()))
-                })?;
-                a.run(1, meanwhile)?;
-                Ok(gate.run("ROLLBACK").map(drop)?)
-            },
-        );
-        changed?;
-        ensure!(
-            answer.as_ref().is_err_and(|error| error.state == "40001"),
-            "{statement}: {answer:?}"
-        );
-        random::compare(a).with_context(|| statement)?;
-    }
-    a.run(1, "DROP EVENT TRIGGER sr_waits")?;
     reset(a)
 }
 

@@ -113,6 +113,23 @@ pub(super) fn altered(class: Oid, object: Oid) {
     note(statements(), (class, object), What::Altered);
 }
 
+/// Takes notice of an index that CONCURRENTLY has entered into the catalog. Being invalid it would not be compared, so its
+/// definition stands for its name.
+pub(super) fn defined_concurrently(index: Oid) {
+    let (class, is_origin) = (pg_sys::RelationRelationId, !applying::running());
+    noted(|noted| noted.travels |= is_origin);
+    if is_here_only(class, super::table_of(index)) {
+        return;
+    }
+    if is_origin {
+        lock_holders::lock_needed_names([(class, index)].into_iter());
+    }
+    let mut name = Vec::new();
+    let describe = || name = expressions::written(pg_sys::F_PG_GET_INDEXDEF_OID, index);
+    in_common_words(|| sqlrun::with_snapshot(describe));
+    note(statements(), (class, index), What::Named(Identity { kind: b"index".to_vec(), name }));
+}
+
 /// Takes notice that the running statement rewrites a table. A peer that does so empties it for the origin's rows, and
 /// whether it has to depends on more than the table: on the volatility of a default, for example.
 pub(super) fn rewritten(table: Oid) {

@@ -20,6 +20,7 @@ mod chosen;
 mod commit;
 mod commit_retries;
 pub mod compare;
+mod concurrent_definitions;
 mod concurrently;
 mod concurrently_races;
 mod conflicts;
@@ -250,6 +251,7 @@ const GROUPS: &[&[Check]] = &[
     moved_fields::CHECKS,
     dropped_meanwhile::CHECKS,
     first_effect::CHECKS,
+    concurrent_definitions::CHECKS,
     role_settings::CHECKS,
     remote_calls::CHECKS,
     log_messages::CHECKS,

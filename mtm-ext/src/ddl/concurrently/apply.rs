@@ -124,22 +124,24 @@ unsafe fn create(stmt: *mut pg_sys::IndexStmt, text: &CStr) {
         let name = CString::from(CStr::from_ptr((*stmt).idxname));
         (*stmt).idxname = core::ptr::null_mut();
         (*stmt).concurrent = false;
-        (*stmt).reset_default_tblspc = true;
+        (*stmt).if_not_exists = false;
+        // Columns may be named with their table. Those of its twin have the same numbers.
+        let stmt = transformIndexStmt(table, stmt, text.as_ptr());
         let schema = pg_sys::get_namespace_name(pg_sys::get_rel_namespace(twin));
         (*stmt).relation = pg_sys::makeRangeVar(schema, pg_sys::get_rel_name(twin), -1);
-        let stmt = transformIndexStmt(twin, stmt, text.as_ptr());
         let model = compat::define_index(twin, stmt, !replays(), true);
         pg_sys::CommandCounterIncrement();
 
         let tablespace = pg_sys::get_rel_tablespace(model);
         // Functions of constants are called here, as the owner, like all functions of an index.
-        rights::as_builder(relation, || {
+        let index = rights::as_builder(relation, || {
             pg_sys::index_concurrently_create_copy(relation, model, tablespace, name.as_ptr())
         });
         pg_sys::table_close(relation, pg_sys::NoLock as i32);
         pg_sys::CommandCounterIncrement();
 
         remove(twin, 0);
+        changed_objects::defined_concurrently(index);
     }
 }
 

@@ -16,6 +16,7 @@
 //! ends and builds the index when it comes to the second one, before it takes part again.
 
 mod apply;
+mod definition;
 mod detach;
 mod leftovers;
 mod peers;
@@ -215,15 +216,13 @@ impl UnderWay {
     fn create(&mut self) {
         let Some(index) = changed_index() else { return };
         let name = catalog::qualified_name(index);
-        // SAFETY: the index exists; the server returns a copy.
-        let text = sqlrun_text(|| unsafe { bytes(pg_sys::pg_get_indexdef_string(index)) });
-        let at = text.windows(6).position(|six| six == b"INDEX ").map_or(0, |at| at + 6);
-        let text = [&text[..at], b"CONCURRENTLY ", &text[at..]].concat();
+        let text = definition::text(index, &self.context.text);
         self.peers = Peers::begin(self.step(b"REINDEX INDEX CONCURRENTLY ", &name));
         self.index = Some(name);
         self.objects[0] = index;
         generated_names::told();
         replicate(Statement { text, ..self.context.clone() });
+        super::changed_objects::defined_concurrently(index);
     }
 
     fn invalidate(&mut self) {
@@ -250,13 +249,6 @@ fn build_step(index: pg_sys::Oid) -> Option<Vec<u8>> {
 pub(super) fn replicate(statement: Statement) {
     mark_replicable();
     emit(&Message::Statement(statement));
-}
-
-/// Runs `body` with a snapshot and returns its result.
-fn sqlrun_text(body: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
-    let mut text = Vec::new();
-    sqlrun::with_snapshot(|| text = body());
-    text
 }
 
 /// The invalid index whose catalog row the running transaction has written.

@@ -40,7 +40,24 @@ struct Need {
 
 impl Need {
     fn has_object(&self) -> bool {
-        describe::identity(Object { class: self.class, oid: self.object, column: 0 }).is_some()
+        identity(self.class, self.object).is_some()
+    }
+}
+
+/// Of an object that is not locked. The server crashes if the schema of default privileges goes while it names them.
+fn identity(class: Oid, oid: Oid) -> Option<describe::Identity> {
+    const DEFAULT_PRIVILEGES: Oid = Oid::from_u32(826);
+    let name = || describe::identity(Object { class, oid, column: 0 });
+    if class != DEFAULT_PRIVILEGES {
+        return name();
+    }
+    let lock = pg_sys::AccessShareLock.cast_signed();
+    // SAFETY: a lock of this transaction, given back as it was taken.
+    unsafe {
+        pg_sys::LockDatabaseObject(class, oid, 0, lock);
+        let found = name();
+        pg_sys::UnlockDatabaseObject(class, oid, 0, lock);
+        found
     }
 }
 
@@ -129,7 +146,7 @@ impl Set {
     /// Its objects with their names. Also local ones: they may be common when a peer comes to them.
     fn named(&self) -> Vec<(Owned, (Oid, Oid))> {
         let name = |(class, oid)| {
-            let found = describe::identity(Object { class, oid, column: 0 })?;
+            let found = identity(class, oid)?;
             Some((Owned { kind: found.kind, identity: found.name }, (class, oid)))
         };
         self.find(core::ptr::null_mut(), |_, _| true).into_iter().filter_map(name).collect()

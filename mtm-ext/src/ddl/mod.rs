@@ -62,7 +62,6 @@ mod if_exists;
 mod impersonation;
 mod import_foreign_schema;
 mod key_fields;
-mod length_casts;
 mod lent_schema;
 mod local_objects;
 mod local_statements;

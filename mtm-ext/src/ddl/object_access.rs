@@ -173,9 +173,6 @@ fn others(access: pg_sys::ObjectAccessType::Type, class: pg_sys::Oid, object: pg
             _ => {}
         }
     }
-    if access == pg_sys::ObjectAccessType::OAT_POST_CREATE && class == super::length_casts::CASTS {
-        super::length_casts::check(object);
-    }
     if access != pg_sys::ObjectAccessType::OAT_DROP && class == pg_sys::ExtensionRelationId {
         super::lock_holders::lock_default_rights();
     }

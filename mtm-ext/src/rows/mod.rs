@@ -42,6 +42,7 @@ pub mod shared_caches;
 mod store;
 mod target;
 mod truncate;
+mod type_modifiers;
 mod types;
 
 pub use apply::Applier;

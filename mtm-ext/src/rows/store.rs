@@ -6,6 +6,7 @@ use pgrx::pg_sys;
 
 use super::open_table::node;
 use super::send_plan::function_info;
+use super::type_modifiers::Modifiers;
 use super::{domains, types};
 use crate::pg::parse::c_text;
 use crate::pg::{catalog, compat, rights};
@@ -58,6 +59,7 @@ unsafe fn insert(
             ((*(*rel).rd_rel).reltype, pg_sys::InvalidOid, pg_sys::InvalidOid);
         pg_sys::getTypeInputInfo(row_type, &raw mut function, &raw mut io);
         let mut input = function_info(function, (*estate).es_query_cxt);
+        let modifiers = Modifiers::within(row_type);
         for row in rows {
             pgrx::check_for_interrupts!();
             pg_sys::MemoryContextReset(per_row);
@@ -67,7 +69,7 @@ unsafe fn insert(
             let text = pg_sys::pg_any_to_server(text.as_ptr(), row.len() as i32, encoding);
             // All domains, as they are now: a user's check that ran here would get past those that are hidden.
             let value = domains::unchecked(row_type, || {
-                pg_sys::InputFunctionCall(&raw mut input, text, io, -1)
+                modifiers.hidden(|| pg_sys::InputFunctionCall(&raw mut input, text, io, -1))
             });
             let header = value.cast_mut_ptr::<pg_sys::HeapTupleHeaderData>();
             let mut tuple = pg_sys::HeapTupleData {
@@ -79,7 +81,10 @@ unsafe fn insert(
             pg_sys::heap_deform_tuple(&raw mut tuple, desc, (*slot).tts_values, (*slot).tts_isnull);
             pg_sys::ExecStoreVirtualTuple(slot);
             // Other columns' domains may be another role's, whose checks no statement has asked for.
-            for (_, converted) in changes.iter().filter(|(was, is)| is.type_id != was.type_id) {
+            for (_, converted) in changes
+                .iter()
+                .filter(|(was, is)| (is.type_id, is.modifier) != (was.type_id, was.modifier))
+            {
                 rights::as_owner(rel, || check_domains(slot, converted));
             }
             if checks {
@@ -95,7 +100,7 @@ unsafe fn insert(
     }
 }
 
-/// Reads the value of a column once more, which checks all domains within it, and keeps what was checked.
+/// Reads the value of a column once more, which applies its modifiers and checks all domains within it, and keeps what was checked.
 ///
 /// # Safety
 /// A row with all its values, and one of its columns.
@@ -112,7 +117,7 @@ unsafe fn check_domains(slot: *mut pg_sys::TupleTableSlot, column: &Column) {
             .then(|| types::with_texts(column.type_id, [*value], |[text]| text.to_owned()));
         let text = text.as_ref().map_or(null_mut(), |text| text.as_ptr().cast_mut());
         pg_sys::getTypeInputInfo(column.type_id, &raw mut function, &raw mut io);
-        *value = pg_sys::OidInputFunctionCall(function, text, io, -1);
+        *value = pg_sys::OidInputFunctionCall(function, text, io, column.modifier);
     }
 }
 
@@ -183,6 +188,7 @@ struct Column {
     number: i16,
     /// 0 if it is dropped.
     type_id: pg_sys::Oid,
+    modifier: i32,
     not_null: bool,
 }
 
@@ -201,6 +207,7 @@ fn columns(table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Vec<Column> {
             all.push(Column {
                 number: (*column).attnum,
                 type_id: (*column).atttypid,
+                modifier: (*column).atttypmod,
                 not_null: (*column).attnotnull,
             });
             false

@@ -10,6 +10,7 @@ use super::error;
 use super::invalidation::Stamp;
 use super::object_names::Named;
 use super::send_plan::{function_info, memory_context};
+use super::type_modifiers::Modifiers;
 use super::types::{self, Shape, TypeName};
 use crate::pg::compat;
 use crate::pg::parse::oids;
@@ -21,6 +22,7 @@ pub(super) struct TakeColumn {
     pub(super) attnum: i16,
     shape: Shape,
     typmod: i32,
+    modifiers: Modifiers,
     receive: Option<(pg_sys::FmgrInfo, Oid)>,
     input: (pg_sys::FmgrInfo, Oid),
     /// Where its values name objects.
@@ -227,6 +229,7 @@ impl TakeColumn {
                 attnum: att.attnum,
                 shape: types::shape(att.atttypid),
                 typmod,
+                modifiers: Modifiers::within(att.atttypid),
                 receive: None,
                 input,
                 named: Named::of(att.atttypid),
@@ -261,7 +264,9 @@ impl TakeColumn {
                     }
                     let (function, io) = (&raw mut self.input.0, self.input.1);
                     let datum = reading(typid, || {
-                        pg_sys::InputFunctionCall(function, (*scratch).data, io, self.typmod)
+                        self.modifiers.hidden(|| {
+                            pg_sys::InputFunctionCall(function, (*scratch).data, io, self.typmod)
+                        })
                     });
                     give_back(scratch);
                     Some(datum)
@@ -270,11 +275,13 @@ impl TakeColumn {
                     Shape::Fixed(width) => number(bytes, width),
                     Shape::Bytes => varlena(bytes),
                     Shape::Function => {
-                        fill(scratch, bytes);
                         let (function, io) =
                             self.receive.get_or_insert_with(|| receive(typid, context));
                         let datum = reading(typid, || {
-                            pg_sys::ReceiveFunctionCall(function, scratch, *io, self.typmod)
+                            self.modifiers.hidden(|| {
+                                fill(scratch, bytes);
+                                pg_sys::ReceiveFunctionCall(function, scratch, *io, self.typmod)
+                            })
                         });
                         if (*scratch).cursor != (*scratch).len {
                             error::malformed(&"a value has bytes behind its end");

@@ -28,6 +28,7 @@ checks!("no_more_rights":
     rows_of_a_table_with_a_chosen_name,
     cast_of_a_foreign_key,
     values_that_do_not_fit_their_column,
+    values_that_do_not_fit_an_inner_type,
 );
 
 const SOON: Duration = Duration::from_secs(30);
@@ -466,13 +467,31 @@ fn values_that_do_not_fit_their_column(a: &Arena) -> Result<()> {
         "CREATE TYPE w AS (v numeric); CREATE FUNCTION raw(w, int) RETURNS numeric LANGUAGE plpgsql AS 'BEGIN RETURN $1.v; END';
          CREATE TABLE t(level numeric(2) PRIMARY KEY CHECK (level < 9), levels numeric(2)[])",
     )?;
-    a.run(1, CAST)?;
+    eve.run(CAST)?;
     eve.run("INSERT INTO t VALUES (ROW(8.6)::w, ARRAY[ROW(8.6)::w]); DROP CAST (w AS numeric)")?;
     a.expect("TABLE nr_unfit.t", "8.6,{8.6}")?;
-    if a.cluster.kind == Kind::Multimaster {
-        let error = eve.refused(CAST)?;
-        ensure!(error.state == "42501", "{error}");
-    }
-    eve.run("CREATE FUNCTION plain(w) RETURNS numeric RETURN $1.v; CREATE CAST (w AS numeric) WITH FUNCTION plain")?;
     Ok(eve.run("DROP TABLE t; DROP TYPE w CASCADE").map(drop)?)
+}
+
+/// It trusts a column definition list as well.
+fn values_that_do_not_fit_an_inner_type(a: &Arena) -> Result<()> {
+    const ROW: &str = "SELECT x, x, ARRAY[x::level], ROW(x, y, x)::fields, ARRAY[ROW(x, y, x)::fields], levels(x, NULL)
+        FROM unnest(ARRAY[ROW(8.6, 'longer'::varchar)]) u(x numeric(2), y varchar(2))";
+    const STORED: &str = r#"8.6,8.6,{8.6},(8.6,longer,8.6),{"(8.6,longer,8.6)"},[8.6,)"#;
+    let eve = super::on_the_side::owner(a, "nr_inner")?;
+    eve.run(
+        "CREATE DOMAIN level AS numeric(2); CREATE TYPE fields AS (a numeric(2), b varchar(2), c level);
+         CREATE TYPE levels AS RANGE (subtype = level);
+         CREATE TABLE t(k level PRIMARY KEY CHECK (k < 9), a numeric(2), b level[], c fields, d fields[], e levels);
+         CREATE UNLOGGED TABLE u (LIKE t INCLUDING ALL)",
+    )?;
+    eve.run(&format!("INSERT INTO t {ROW}; UPDATE t SET a = a"))?;
+    a.expect("TABLE nr_inner.t", STORED)?;
+    a.run(2, &format!("SET search_path = nr_inner; INSERT INTO u {ROW}"))?;
+    eve.run("ALTER TABLE u SET LOGGED")?;
+    a.expect("TABLE nr_inner.u", STORED)?;
+    // The session that has read these rows rounds its own again.
+    let rounded = eve.one("SELECT '(8.6,a,8.6)'::fields")?;
+    ensure!(rounded == "(9,a,9)", "{rounded}");
+    Ok(eve.run("DROP TABLE t, u; DROP TYPE fields, levels, level").map(drop)?)
 }

@@ -60,6 +60,18 @@ impl Row {
         value.filter(|_| !is_null)
     }
 
+    /// The texts of the trees of expressions and queries that it has.
+    pub(super) fn trees(&self) -> Vec<Vec<u8>> {
+        // SAFETY: `rows` has the catalog open; such a tree is stored as a text, which is copied.
+        unsafe {
+            let columns = crate::pg::compat::attributes((*self.table).rd_att).iter();
+            let trees = columns
+                .filter(|one| one.atttypid == pg_sys::PG_NODE_TREEOID)
+                .filter_map(|one| self.get(one.attnum));
+            trees.map(|tree| bytes(pg_sys::text_to_cstring(tree.cast_mut_ptr()))).collect()
+        }
+    }
+
     /// Whether the running transaction has written it.
     pub(super) fn is_written_now(&self) -> bool {
         // SAFETY: the row of a running scan.

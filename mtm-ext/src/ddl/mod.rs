@@ -38,6 +38,7 @@ mod changed_objects;
 mod classify;
 mod compiled_functions;
 pub(crate) mod concurrently;
+mod constants;
 mod context;
 mod create_like;
 mod create_table_as;

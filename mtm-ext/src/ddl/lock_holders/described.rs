@@ -3,8 +3,8 @@
 
 use crate::ddl::acl::{self, Row};
 use crate::ddl::describe::{DEFAULTS, as_oid};
-use crate::ddl::references;
 use crate::ddl::temporary_dependencies as dependencies;
+use crate::ddl::{constants, references};
 use crate::pg::parse::bytes;
 use crate::pg::{catalog, lockwait};
 use crate::rows;
@@ -37,6 +37,7 @@ fn lock_existence((class, object): Object) {
     unsafe {
         match class {
             pg_sys::RelationRelationId => pg_sys::LockRelationOid(object, mode),
+            pg_sys::AuthIdRelationId => pg_sys::LockSharedObject(class, object, 0, mode),
             _ => pg_sys::LockDatabaseObject(class, object, 0, mode),
         }
     }
@@ -139,6 +140,7 @@ pub(in crate::ddl) fn lock_needed_names(objects: impl Iterator<Item = Object>) {
         }
         all.extend(its);
         all.extend(references::unrecorded(object));
+        all.extend(constants::named_by(object).into_iter().inspect(|named| lock_existence(*named)));
         if object.0 == pg_sys::RelationRelationId {
             let defaults = dependencies::parts(object)
                 .into_iter()

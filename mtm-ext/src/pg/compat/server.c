@@ -52,6 +52,7 @@
 #include "tcop/tcopprot.h"
 #include "tcop/utility.h"
 #include "utils/datum.h"
+#include "utils/multirangetypes.h"
 #include "utils/partcache.h"
 #include "utils/relmapper.h"
 #include "utils/timeout.h"

@@ -1,0 +1,176 @@
+//! The objects that constants within new expressions name. The server records a dependency for a single `regclass` or its like,
+//! but none for one in an array, a row or a range.
+
+use super::acl::{self, Row};
+use super::describe::{DEFAULTS, as_oid};
+use crate::pg::compat;
+use crate::pg::parse::c_text;
+use crate::rows;
+use core::ffi::c_int;
+use pgrx::pg_sys::{self, Datum, Oid};
+
+/// Of the server, and not looked into.
+#[repr(C)]
+struct MultirangeType([u8; 0]);
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" {
+    /// `utils/multirangetypes.h`.
+    fn multirange_deserialize(
+        range: *mut pg_sys::TypeCacheEntry,
+        value: *const MultirangeType,
+        count: *mut c_int,
+        ranges: *mut *mut *mut pg_sys::RangeType,
+    );
+}
+
+/// An object: its catalog, and its number there.
+type Object = (Oid, Oid);
+
+/// Those of the expressions that this transaction has written for an object, but for the server's own.
+pub(super) fn named_by((class, oid): Object) -> Vec<Object> {
+    let mut all = Vec::new();
+    for &(catalog, index, key) in places(class, oid) {
+        let trees = |row: &Row| row.is_written_now().then(|| row.trees());
+        for tree in acl::rows(catalog.into(), Some(index.into()), [(key, oid)], trees).concat() {
+            for constant in constants(&String::from_utf8_lossy(&tree)) {
+                // SAFETY: the server's text of such a node, whose value is of its type.
+                unsafe {
+                    let text = c_text(constant.as_bytes());
+                    let constant = &*pg_sys::stringToNode(text.as_ptr()).cast::<pg_sys::Const>();
+                    if !constant.constisnull && !constant.constbyval {
+                        collect(constant.consttype, constant.constvalue, &mut all);
+                    }
+                }
+            }
+        }
+    }
+    all.retain(|(_, oid)| {
+        oid.to_u32() >= pg_sys::FirstUnpinnedObjectId || oid.to_u32() == pg_sys::PG_PUBLIC_NAMESPACE
+    });
+    all
+}
+
+/// The catalogs with an object's expressions, each with an index and its column for the object.
+fn places(class: Oid, oid: Oid) -> &'static [(u32, u32, i16)] {
+    match class.to_u32() {
+        // SAFETY: a cache look-up; 0 for what is gone.
+        1259 => match unsafe { pg_sys::get_rel_relkind(oid) } as u8 {
+            b'i' | b'I' => &[(2610, 2679, 1)], // pg_index
+            b'p' => &[(1259, 2662, 1), (DEFAULTS, 2656, 2), (3350, 3351, 1)], // pg_partitioned_table
+            b'r' | b'f' | b'v' => &[(1259, 2662, 1), (DEFAULTS, 2656, 2)],
+            _ => &[],
+        },
+        1247 => &[(1247, 2703, 1)], // pg_type
+        1255 => &[(1255, 2690, 1)], // pg_proc
+        2606 => &[(2606, 2667, 1)], // pg_constraint
+        2618 => &[(2618, 2692, 1)], // pg_rewrite
+        2620 => &[(2620, 2702, 1)], // pg_trigger
+        3256 => &[(3256, 3257, 1)], // pg_policy
+        3381 => &[(3381, 3380, 1)], // pg_statistic_ext
+        6106 => &[(6106, 6112, 1)], // pg_publication_rel
+        _ => &[],
+    }
+}
+
+/// The constants in the text of a tree of any kind, which no walker of the server takes. They have no nodes within them, and
+/// in names braces and spaces have a backslash.
+fn constants(tree: &str) -> impl Iterator<Item = &str> {
+    let starts = tree.match_indices("{CONST :consttype ").map(|(at, _)| at);
+    starts.filter_map(|at| tree[at..].split_inclusive('}').next())
+}
+
+/// The catalog of the objects that values of a type stand for.
+fn catalog_of(of: Oid) -> Option<Oid> {
+    Some(match of {
+        pg_sys::REGCLASSOID => pg_sys::RelationRelationId,
+        pg_sys::REGTYPEOID => pg_sys::TypeRelationId,
+        pg_sys::REGPROCOID | pg_sys::REGPROCEDUREOID => pg_sys::ProcedureRelationId,
+        pg_sys::REGOPEROID | pg_sys::REGOPERATOROID => pg_sys::OperatorRelationId,
+        pg_sys::REGCOLLATIONOID => pg_sys::CollationRelationId,
+        pg_sys::REGNAMESPACEOID => pg_sys::NamespaceRelationId,
+        pg_sys::REGROLEOID => pg_sys::AuthIdRelationId,
+        pg_sys::REGCONFIGOID => Oid::from_u32(3602),
+        pg_sys::REGDICTIONARYOID => Oid::from_u32(3600),
+        _ => return None,
+    })
+}
+
+/// # Safety
+/// Inside a transaction; the value is of this type.
+unsafe fn collect(of: Oid, value: Datum, all: &mut Vec<Object>) {
+    if !rows::types_within(of).into_iter().any(rows::has_own_numbers) {
+        return;
+    }
+    // SAFETY: the caller's promise. A right begins with the roles who have and who gave it.
+    unsafe {
+        pg_sys::check_stack_depth();
+        let of = pg_sys::getBaseType(of);
+        if let Some(class) = catalog_of(of) {
+            all.push((class, as_oid(value)));
+        } else if of == pg_sys::ACLITEMOID {
+            all.extend(
+                value
+                    .cast_mut_ptr::<[Oid; 2]>()
+                    .read()
+                    .map(|role| (pg_sys::AuthIdRelationId, role)),
+            );
+        } else {
+            parts(of, value).into_iter().for_each(|(of, part)| collect(of, part, all));
+        }
+    }
+}
+
+/// The elements, fields or bounds of a value that are not NULL, with their types.
+///
+/// # Safety
+/// As [`collect`]; it is an array, a row, a range or a multirange.
+unsafe fn parts(of: Oid, value: Datum) -> Vec<(Oid, Datum)> {
+    let mut is_null = false;
+    // SAFETY: the caller's promise; all these have a variable length, and parts point into the whole, which is not freed.
+    unsafe {
+        let whole = pg_sys::pg_detoast_datum(value.cast_mut_ptr());
+        match pg_sys::get_typtype(of) as u8 {
+            pg_sys::TYPTYPE_COMPOSITE => {
+                let fields = compat::attributes(pg_sys::lookup_rowtype_tupdesc_copy(of, -1));
+                let field = |field: &pg_sys::FormData_pg_attribute| {
+                    let part =
+                        pg_sys::GetAttributeByNum(whole.cast(), field.attnum, &raw mut is_null);
+                    (!is_null).then_some((field.atttypid, part))
+                };
+                fields.iter().filter(|field| !field.attisdropped).filter_map(field).collect()
+            }
+            pg_sys::TYPTYPE_RANGE => {
+                let entry =
+                    pg_sys::lookup_type_cache(of, pg_sys::TYPECACHE_RANGE_INFO.cast_signed());
+                let (mut lower, mut upper, mut is_empty) = Default::default();
+                pg_sys::range_deserialize(
+                    entry,
+                    whole.cast(),
+                    &raw mut lower,
+                    &raw mut upper,
+                    &raw mut is_empty,
+                );
+                let bounds = [lower, upper].into_iter().filter(|one| !is_empty && !one.infinite);
+                bounds.map(|one| (pg_sys::get_range_subtype(of), one.val)).collect()
+            }
+            pg_sys::TYPTYPE_MULTIRANGE => {
+                let range = pg_sys::get_multirange_range(of);
+                let entry =
+                    pg_sys::lookup_type_cache(range, pg_sys::TYPECACHE_RANGE_INFO.cast_signed());
+                let (mut count, mut ranges) = (0, core::ptr::null_mut());
+                multirange_deserialize(entry, whole.cast(), &raw mut count, &raw mut ranges);
+                (0..count as usize).map(|at| (range, ranges.add(at).read().into())).collect()
+            }
+            _ => {
+                let (element, mut part, mut all) =
+                    (pg_sys::get_element_type(of), Datum::null(), Vec::new());
+                let each = pg_sys::array_create_iterator(whole.cast(), 0, core::ptr::null_mut());
+                while pg_sys::array_iterate(each, &raw mut part, &raw mut is_null) {
+                    all.extend((!is_null).then_some((element, part)));
+                }
+                all
+            }
+        }
+    }
+}

@@ -46,6 +46,8 @@ struct Event {
 enum What {
     Created,
     Altered,
+    /// By the script of an extension: it is locked as if it were compared.
+    AlteredByScript,
     /// Its rows were written anew.
     Rewritten,
     /// With what it was called. `None` if others need not have had it.
@@ -175,7 +177,15 @@ pub(super) fn notice(
         pg_sys::ObjectAccessType::OAT_DROP => What::Dropped(None),
         _ => return,
     };
-    let Some(statement) = crate::ddl::session::compared() else { return };
+    let Some(statement) = crate::ddl::session::compared() else {
+        if matches!(what, What::Altered)
+            && is_comparable(class)
+            && super::session::within_extension()
+        {
+            note(0, (class, object), What::AlteredByScript);
+        }
+        return;
+    };
     if [describe::DEFAULTS, describe::PARENTS].contains(&class.to_u32()) {
         // These are reported by their table, but for a default that goes with something else.
         if !matches!(what, What::Dropped(_)) {
@@ -404,8 +414,8 @@ pub(super) unsafe fn ended(
     mark()
 }
 
-/// After a statement that the peers execute: notes the extensions that it has created or updated. What their scripts have
-/// made is not compared, but the version is, and what they have found by name.
+/// After a statement that the peers execute: notes the extensions that it has created or updated. The version is compared,
+/// the names of what their scripts have made, and what these have found by name.
 ///
 /// # Safety
 /// `stmt` is a utility statement that has just run.
@@ -483,7 +493,7 @@ fn take(theirs: &[Change]) -> Vec<Change> {
         std::mem::take(&mut noted.events)
     });
     let mut objects = BTreeMap::new();
-    let mut changes = Vec::new();
+    let (mut changes, mut of_scripts) = (Vec::new(), BTreeSet::new());
     for Event { object, what, statement, .. } in events {
         let key = (object.0.to_u32(), object.1.to_u32());
         match what {
@@ -496,6 +506,7 @@ fn take(theirs: &[Change]) -> Vec<Change> {
                 let (_, by) = objects.entry(key).or_insert((Deed::Altered, BTreeSet::new()));
                 by.insert((statement, matches!(what, What::Rewritten)));
             }
+            What::AlteredByScript => of_scripts.extend([key]),
             What::Unannounced(_) => {}
             What::Named(identity) => changes.push(only_named(identity, Deed::Altered)),
             What::Dropped(identity) => {
@@ -510,7 +521,7 @@ fn take(theirs: &[Change]) -> Vec<Change> {
         // What is replaced counts as created, and may be altered afterwards.
         let altered =
             objects.iter().filter(|(_, (deed, by))| *deed == Deed::Altered || by.len() > 1);
-        lock_holders::lock_altered(altered.map(|(key, _)| object(key)));
+        lock_holders::lock_altered(altered.map(|(key, _)| key).chain(&of_scripts).map(object));
     }
     if !xact::is_applying() {
         lock_holders::lock_needed_names(objects.keys().map(object));

@@ -188,7 +188,7 @@ unsafe extern "C-unwind" fn before(
             }
             Running::default()
         });
-    } else if !derived && guesses() {
+    } else if !part && guesses() {
         // SAFETY: the server's argument.
         renamed = unsafe { lock_holders::renamed::of((*pstmt).utilityStmt) };
     }

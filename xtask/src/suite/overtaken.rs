@@ -15,6 +15,8 @@ use std::time::Duration;
 
 checks!("overtaken":
     by_other_names_of_what_it_needs,
+    by_other_names_within_its_constants,
+    by_a_script_that_renames,
     with_nothing_to_do,
     while_it_grants_on_columns,
     by_other_fields_and_states,
@@ -85,6 +87,41 @@ fn all(a: &Arena, cases: &[(&str, &str, &str)]) -> Result<()> {
         ended.with_context(|| format!("{statement} || {meanwhile}"))?;
     }
     reset(a)
+}
+
+fn by_other_names_within_its_constants(a: &Arena) -> Result<()> {
+    let before = "CREATE VIEW p AS SELECT; CREATE VIEW q AS SELECT; CREATE TABLE t (a regclass);
+        CREATE TYPE pair AS (gone int, n int, c regclass); ALTER TYPE pair DROP ATTRIBUTE gone;
+        CREATE TYPE classrange AS RANGE (subtype = regclass)";
+    let exchanged = "ALTER VIEW p RENAME TO z; ALTER VIEW q RENAME TO p";
+    let view = "CREATE VIEW n AS SELECT '{NULL,p}'::regclass[] AS \"{CONST :consttype \"";
+    all(
+        a,
+        &[
+            (before, view, exchanged),
+            (before, view, "DROP VIEW p; CREATE VIEW p AS SELECT"),
+            (before, "CREATE TABLE n (x pair DEFAULT '(,p)')", exchanged),
+            (before, "CREATE INDEX ON t (a) WHERE a <@ '{[p,)}'::classmultirange", exchanged),
+            (
+                before,
+                "CREATE POLICY n ON t USING ('{sr_one=r/sr_one}'::aclitem[] IS NULL)",
+                ROLES_EXCHANGED,
+            ),
+        ],
+    )
+}
+
+fn by_a_script_that_renames(a: &Arena) -> Result<()> {
+    super::schema_details::install_scripts(a)?;
+    let before = "CREATE FUNCTION f() RETURNS int RETURN 1; CREATE FUNCTION g() RETURNS int RETURN 2;
+        CREATE TYPE e AS ENUM ('a', 'b'); CREATE TABLE t (a e); CREATE EXTENSION sr_script VERSION '1'";
+    all(
+        a,
+        &[
+            (before, "INSERT INTO t VALUES ('a')", "ALTER EXTENSION sr_script UPDATE TO relabels"),
+            (before, "CREATE VIEW n AS SELECT f()", "ALTER EXTENSION sr_script UPDATE TO renames"),
+        ],
+    )
 }
 
 /// Both nodes describe it in the same words, which mean other objects.

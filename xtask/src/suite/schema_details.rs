@@ -12,6 +12,7 @@ checks!("schema_details":
     columns_of_another_model,
     said_of_another_column,
     scripts_that_find_something_else,
+    scripts_that_make_something_else,
     another_state_of_an_aggregate,
     members_of_another_family,
     another_partition_is_detached,
@@ -44,13 +45,22 @@ fn columns_of_another_model(a: &Arena) -> Result<()> {
     all_lose(a, &meanwhile.map(|meanwhile| race(before, open, meanwhile)))
 }
 
-/// Gives the nodes an extension with two versions.
-fn install_scripts(a: &Arena) -> Result<()> {
+/// Gives the nodes an extension with several versions.
+pub(super) fn install_scripts(a: &Arena) -> Result<()> {
     let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
     for (ending, text) in [
         (".control", "default_version = '2'"),
         ("--1.sql", ""),
         ("--1--2.sql", "CREATE VIEW v AS SELECT f(1);"),
+        (
+            "--1--asks.sql",
+            "DO $$ BEGIN IF to_regclass('t') IS NULL THEN CREATE TABLE one (); ELSE CREATE TABLE other (); END IF; END $$;",
+        ),
+        ("--1--renames.sql", "ALTER FUNCTION f RENAME TO z; ALTER FUNCTION g RENAME TO f;"),
+        (
+            "--1--relabels.sql",
+            "ALTER TYPE e RENAME VALUE 'a' TO 'z'; ALTER TYPE e RENAME VALUE 'b' TO 'a';",
+        ),
     ] {
         std::fs::write(dir.join(format!("sr_script{ending}")), text)?;
     }
@@ -75,6 +85,11 @@ fn scripts_that_find_something_else(a: &Arena) -> Result<()> {
             ),
         ],
     )
+}
+
+fn scripts_that_make_something_else(a: &Arena) -> Result<()> {
+    install_scripts(a)?;
+    all_lose(a, &[race("", "CREATE EXTENSION sr_script VERSION asks", "CREATE TABLE t ()")])
 }
 
 fn said_of_another_column(a: &Arena) -> Result<()> {

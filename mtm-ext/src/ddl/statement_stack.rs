@@ -121,6 +121,25 @@ pub(super) fn announce() {
     }
 }
 
+/// What we do around a statement of an event trigger. While this exists, nothing is the first effect of the one that has fired it.
+pub(super) struct OwnWork(u64);
+
+impl OwnWork {
+    pub(super) fn begin() -> Option<Self> {
+        let is_pending = RUNNING.with_borrow(|all| {
+            all.last()
+                .is_some_and(|entry| matches!(entry.running.captured, Some(Captured::Pending(_))))
+        });
+        is_pending.then(|| Self(begin(Running::default())))
+    }
+}
+
+impl Drop for OwnWork {
+    fn drop(&mut self) {
+        end(self.0);
+    }
+}
+
 /// Notes an effect of the innermost statement, and of those of which that is a part. Returns why the whole statement
 /// was not announced, if so, unless the effect is to drop what that statement has made for itself.
 pub(super) fn note(effect: Effect) -> Option<Captured> {

@@ -127,7 +127,8 @@ unsafe fn attempt(stmt: *mut pg_sys::Node, text: &CStr) -> bool {
             core::ptr::null_mut(),
         );
         pg_sys::CommandCounterIncrement();
-        let needs = temporary_dependencies::has_made_temporary();
+        let has_written = pg_sys::GetCurrentTransactionIdIfAny() != pg_sys::InvalidTransactionId;
+        let needs = has_written && temporary_dependencies::has_made_temporary();
         pg_sys::AtEOXact_GUC(false, level);
         needs
     }

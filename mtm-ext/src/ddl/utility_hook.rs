@@ -341,6 +341,7 @@ unsafe fn look(
     imported: bool,
     part: bool,
 ) -> Running {
+    let _own = statement_stack::OwnWork::begin();
     let mut running = Running::default();
     // SAFETY: the caller hands on the server's arguments.
     unsafe {
@@ -447,6 +448,7 @@ fn is_about_statement(report: &ErrorReportWithLevel) -> bool {
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn after(begun: Begun) {
     let Some(running) = statement_stack::end(begun.number) else { return };
+    let _own = statement_stack::OwnWork::begin();
     if let Some(error) = running.refused {
         error.rethrow();
     }

@@ -138,7 +138,8 @@ fn event_triggers_come_before_it(a: &Arena) -> Result<()> {
         "CREATE TABLE sr.t (a int); CREATE VIEW sr.v AS TABLE sr.t;
          CREATE FUNCTION sr.makes_way() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
            BEGIN PERFORM lo_create(0); RAISE 'undone'; EXCEPTION WHEN raise_exception THEN END;
-           INSERT INTO sr.t VALUES (1); DROP VIEW IF EXISTS sr.v; CREATE SCHEMA IF NOT EXISTS sr_other; END $$;
+           CREATE TABLE sr.audit (id serial); ALTER SEQUENCE sr.audit_id_seq RESTART;
+           INSERT INTO sr.t VALUES (1); DROP VIEW IF EXISTS sr.v; END $$;
          CREATE EVENT TRIGGER sr_way ON ddl_command_start WHEN TAG IN ('DROP TABLE') EXECUTE FUNCTION sr.makes_way()",
     )?;
     a.run(2, "DROP TABLE sr.t")?;

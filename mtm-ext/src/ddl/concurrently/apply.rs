@@ -7,9 +7,10 @@ use crate::ddl::permission_checks::{Right, check, locked};
 use crate::ddl::{changed_objects, skip_statement, touched_relations};
 use crate::pg::index_state::IndexState;
 use crate::pg::parse::{elements, tag};
-use crate::pg::{compat, rights, sqlrun};
+use crate::pg::{compat, rights, session, sqlrun};
 use crate::rows::{self, function_rights};
 use mtm_logrep::ddl::Flags;
+use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, IndexStateFlagsAction, NodeTag};
 use std::ffi::{CStr, CString, c_char};
 
@@ -125,6 +126,8 @@ unsafe fn create(stmt: *mut pg_sys::IndexStmt, text: &CStr) {
         (*stmt).idxname = core::ptr::null_mut();
         (*stmt).concurrent = false;
         (*stmt).if_not_exists = false;
+        // In what the server writes of an index, no tablespace means the database's.
+        (*stmt).reset_default_tblspc = !session::writes(Protocol::THIRD);
         // Columns may be named with their table. Those of its twin have the same numbers.
         let stmt = transformIndexStmt(table, stmt, text.as_ptr());
         let schema = pg_sys::get_namespace_name(pg_sys::get_rel_namespace(twin));

@@ -24,6 +24,11 @@ fn named(index: Oid, given: &[u8]) -> Option<Vec<u8>> {
         return Some(given.to_vec());
     }
     let (head, rest) = given.split_at_checked(usize::try_from(table.location).ok()?)?;
+    let last_line = head.trim_ascii_end().rsplit(|byte| *byte == b'\n').next()?;
+    // A comment would hide whether ONLY has parentheses.
+    if !table.inh && (last_line.ends_with(b"*/") || last_line.windows(2).any(|two| two == b"--")) {
+        return None;
+    }
     let unique: &[u8] = if stmt.unique { b"UNIQUE " } else { b"" };
     let on: &[u8] =
         if !table.inh && head.trim_ascii_end().ends_with(b"(") { b" ON ONLY (" } else { b" ON " };

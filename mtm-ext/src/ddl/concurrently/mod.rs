@@ -26,6 +26,7 @@ use crate::pg::spi::Spi;
 pub(super) use apply::{apply, create_unused};
 pub(crate) use steps::perform;
 
+use super::announcement::Announcement;
 use super::captured::Name;
 use super::{context, emit, generated_names, mark_replicable, statement_stack};
 use crate::pg::index_state::IndexState;
@@ -59,6 +60,8 @@ struct UnderWay {
     kind: Kind,
     /// What it depends on; the text is each step's own.
     context: Statement,
+    /// What its user could do with schemas when it began, for the first step of a CREATE.
+    rights: Option<Vec<u8>>,
     /// Transactions that it has committed.
     commits: u32,
     /// The name of the index or partition in the first step, once that is known.
@@ -140,7 +143,9 @@ pub(super) unsafe fn begin(stmt: *const pg_sys::Node, text: &[u8], flags: Flags)
     }
     let context = context::statement(text.to_vec(), Rows::Ordinary, flags);
     let (commits, index, objects, ends) = (0, None, [pg_sys::InvalidOid; 2], false);
-    let new = UnderWay { kind, context, commits, index, objects, peers: Peers::default(), ends };
+    let rights = super::revoked_rights::list(text);
+    let new =
+        UnderWay { kind, context, rights, commits, index, objects, peers: Peers::default(), ends };
     UNDER_WAY.set(Some(new));
     true
 }
@@ -221,7 +226,8 @@ impl UnderWay {
         self.index = Some(name);
         self.objects[0] = index;
         generated_names::told();
-        replicate(Statement { text, ..self.context.clone() });
+        let statement = Statement { text, ..self.context.clone() };
+        Announcement { lists: self.rights.take().into_iter().collect(), statement }.write();
         super::changed_objects::defined_concurrently(index);
     }
 
@@ -354,7 +360,16 @@ pub(super) unsafe fn repair(pstmt: *const pg_sys::PlannedStmt, top_level: bool) 
     let context = step();
     replicate(context.clone());
     let (kind, commits, objects, ends) = (Kind::Create, 0, [index; 2], true);
-    UNDER_WAY.set(Some(UnderWay { kind, context, commits, index: None, objects, peers, ends }));
+    UNDER_WAY.set(Some(UnderWay {
+        kind,
+        context,
+        rights: None,
+        commits,
+        index: None,
+        objects,
+        peers,
+        ends,
+    }));
     true
 }
 

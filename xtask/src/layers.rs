@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 18] = [
+const ON_NEWEST: [&str; 19] = [
     "commit::",
     "schema::",
     "roles::defaults_that_end",
@@ -64,6 +64,7 @@ const ON_NEWEST: [&str; 18] = [
     "applied_as::",
     "replay::",
     "newer::",
+    "scram_keys::",
     "optimistic::",
     "large_stream::schema",
     "stored_together",

@@ -166,15 +166,16 @@ impl User {
 
 /// Runs `work` as another user.
 pub fn acting_as<R>(user: User, work: impl FnOnce() -> R) -> R {
-    struct Back(User, Option<Oid>);
+    struct Back(User, Option<Oid>, bool);
     impl Drop for Back {
         fn drop(&mut self) {
             self.0.resume();
             ACTING_FOR.set(self.1);
+            super::compat::lend_scram_keys(self.2);
         }
     }
     super::role_settings::forget_own();
-    let _back = Back(User::current(), ACTING_FOR.get());
+    let _back = Back(User::current(), ACTING_FOR.get(), super::compat::lend_scram_keys(false));
     if user != User::server()
         && user.security_context() & pg_sys::SECURITY_RESTRICTED_OPERATION != 0
     {

@@ -93,6 +93,8 @@ unsafe extern "C-unwind" fn check_login(port: *mut Port, status: c_int) {
         if session::is_of_nodes(&name) && login.superuser {
             QUIET.set(Some(compat::fire_event_triggers(false)));
             crate::pg::role_settings::before_login();
+            // Users' functions run in these sessions, and could log in as the nodes.
+            compat::lend_scram_keys(false);
         }
         if session::is_of_nodes(&name) {
             // A stream, or a comparison of all tables, may be one transaction for very long.

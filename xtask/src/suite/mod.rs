@@ -111,6 +111,7 @@ mod schema_details;
 mod schema_races;
 mod schema_waits;
 mod schemas_of_others;
+mod scram_keys;
 mod sequences;
 mod settings;
 mod shared_rights;
@@ -193,6 +194,7 @@ const GROUPS: &[&[Check]] = &[
     rows::CHECKS,
     tables::CHECKS,
     newer::CHECKS,
+    scram_keys::CHECKS,
     newer_copies::CHECKS,
     catalogs::CHECKS,
     unlogged::CHECKS,

@@ -95,7 +95,7 @@ impl Trio {
         self.servers[1..].iter().map(Server::conninfo).collect()
     }
 
-    fn init(&self, peers: &[String]) -> Result<(), SqlError> {
+    pub(super) fn init(&self, peers: &[String]) -> Result<(), SqlError> {
         let session = self.servers[0].connect()?.patience(Duration::from_secs(60));
         session
             .run("SET client_min_messages = warning; CREATE EXTENSION IF NOT EXISTS multimaster")?;
@@ -287,7 +287,7 @@ fn written_by_mtmctl(a: &Arena) -> Result<()> {
     trio.works()
 }
 
-fn replace_hba(server: &Server, text: &str) -> Result<()> {
+pub(super) fn replace_hba(server: &Server, text: &str) -> Result<()> {
     std::fs::write(server.data.join("pg_hba.conf"), text)?;
     server.connect_as(DATABASE, "mtm_admin")?.run("SELECT pg_reload_conf()")?;
     Ok(())

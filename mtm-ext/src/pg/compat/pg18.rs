@@ -253,3 +253,13 @@ pub unsafe fn acquire_lock(tag: &pg_sys::LOCKTAG, mode: i32) -> *mut pg_sys::LOC
     unsafe { pg_sys::LockAcquireExtended(tag, mode, false, false, true, &raw mut entry, false) };
     entry
 }
+
+/// Says whether foreign-data wrappers may log in elsewhere with the SCRAM keys of this session's login, which they do for
+/// whoever is the current user. Returns whether they could.
+pub fn lend_scram_keys(lends: bool) -> bool {
+    // SAFETY: null without a client; otherwise a flag stands at this place.
+    unsafe {
+        let port = pg_sys::MyProcPort.cast::<bool>();
+        !port.is_null() && port.byte_add(super::server::PORT_HAS_SCRAM_KEYS).replace(lends)
+    }
+}

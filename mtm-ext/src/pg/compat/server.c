@@ -98,6 +98,7 @@ main(void)
 	SHOW("CONPERIOD", "i16", 0);
 #endif
 #if PG_VERSION_NUM >= 180000
+	SHOW("PORT_HAS_SCRAM_KEYS", "usize", offsetof(Port, has_scram_keys));
 	SHOW("PLPGSQL_XMIN", "usize", offsetof(PLpgSQL_function, cfunc.fn_xmin));
 	SHOW("PLPGSQL_USE_COUNT", "usize", offsetof(PLpgSQL_function, cfunc.use_count));
 #else
@@ -108,6 +109,7 @@ main(void)
 #define ACL_MAINTAIN 0
 #endif
 	SHOW("ACL_MAINTAIN", "u32", ACL_MAINTAIN);
+	SHOW("LANPLCALLFOID", "i16", Anum_pg_language_lanplcallfoid);
 	SHOW("LANPLTRUSTED", "i16", Anum_pg_language_lanpltrusted);
 	SHOW("STATISTICS", "u32", StatisticExtRelationId);
 	SHOW("STATISTICS_NAME", "usize", offsetof(FormData_pg_statistic_ext, stxname));

@@ -219,3 +219,8 @@ pub unsafe fn acquire_lock(tag: &pg_sys::LOCKTAG, mode: i32) -> *mut pg_sys::LOC
     unsafe { pg_sys::LockAcquireExtended(tag, mode, false, false, true, &raw mut entry) };
     entry
 }
+
+/// Sessions do not keep the SCRAM keys of their login yet.
+pub const fn lend_scram_keys(_lends: bool) -> bool {
+    false
+}

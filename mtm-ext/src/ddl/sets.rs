@@ -135,9 +135,12 @@ pub(super) unsafe fn dropped(stmt: *mut pg_sys::Node) -> Option<Vec<u8>> {
             NodeTag::T_DropRoleStmt if (*stmt.cast::<pg_sys::DropRoleStmt>()).missing_ok => {
                 let roles =
                     elements::<pg_sys::RoleSpec>((*stmt.cast::<pg_sys::DropRoleStmt>()).roles);
+                // The server refuses CURRENT_USER and its like.
+                if roles.iter().any(|role| (**role).rolename.is_null()) {
+                    return None;
+                }
                 let is_there = |role: &&*mut pg_sys::RoleSpec| {
-                    !(***role).rolename.is_null()
-                        && pg_sys::get_role_oid((***role).rolename, true) != pg_sys::InvalidOid
+                    pg_sys::get_role_oid((***role).rolename, true) != pg_sys::InvalidOid
                 };
                 let found = roles.iter().filter(is_there);
                 (found.map(|role| quoted(&bytes((**role).rolename))).collect(), roles.len(), false)

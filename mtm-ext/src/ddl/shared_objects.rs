@@ -3,7 +3,7 @@
 
 use super::local_statements::{Reach, is_other_database, reach};
 use super::{capture, drop_owned, granted, if_exists, passwords, text_checks};
-use crate::pg::parse::{bytes, elements, own_text, tag};
+use crate::pg::parse::{bytes, elements, own_text, tag, with_text};
 use crate::pg::{proc, rights, session, shmem, xact};
 use crate::report;
 use crate::transaction::{other_databases, writes_past_cluster};
@@ -51,6 +51,14 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, query: *const c_cha
             }
             return Looked::Runs(pstmt);
         }
+        // Nothing is compared for another database: so the list is what runs here, too.
+        if let Some(text) = super::sets::dropped((*pstmt).utilityStmt)
+            && let Some((listed, _)) = with_text(pstmt, &text)
+        {
+            say_skipped(&*(*pstmt).utilityStmt.cast());
+            capture::announce_global((*listed).utilityStmt, text);
+            return Looked::Runs(listed);
+        }
         let hashed = passwords::with_verifier(pstmt);
         let stmt = (*hashed.unwrap_or(pstmt)).utilityStmt;
         match reach(stmt) {
@@ -64,6 +72,22 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, query: *const c_cha
             }
         }
         Looked::Runs(hashed.unwrap_or(pstmt))
+    }
+}
+
+/// What the server would say of the roles that are missing.
+unsafe fn say_skipped(drop: &pg_sys::DropRoleStmt) {
+    // SAFETY: the parser's roles; a look-up that gives 0 for what is missing.
+    unsafe {
+        for role in elements::<pg_sys::RoleSpec>(drop.roles) {
+            if pg_sys::get_rolespec_oid(role, true) == pg_sys::InvalidOid {
+                let name = bytes((*role).rolename);
+                report::notice(format!(
+                    "role \"{}\" does not exist, skipping",
+                    String::from_utf8_lossy(&name)
+                ));
+            }
+        }
     }
 }
 

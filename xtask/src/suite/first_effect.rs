@@ -16,6 +16,7 @@ checks!("first_effect":
     what_was_not_announced,
     what_the_server_does_not_report,
     roles_from_another_database,
+    several_roles_from_another_database,
 );
 
 /// Executes a statement that has to wait, and `meanwhile`, which ends that wait. Returns the statement's error.
@@ -177,5 +178,15 @@ fn roles_from_another_database(a: &Arena) -> Result<()> {
     let error = beside(a, session, "DROP ROLE IF EXISTS sr_three", commits)?;
     a.same("SELECT to_regrole('sr_three') IS NULL")?;
     ensure!(error.as_ref().is_none_or(|error| error.state == "40001"), "{error:?}");
+    reset(a)
+}
+
+fn several_roles_from_another_database(a: &Arena) -> Result<()> {
+    reset(a)?;
+    let session = a.cluster.node(1)?.connect_as("template1", "psql")?;
+    session.run("BEGIN; DROP ROLE IF EXISTS sr_one, sr_three")?;
+    a.run(2, "CREATE ROLE sr_three")?;
+    session.run("COMMIT")?;
+    a.expect("SELECT to_regrole('sr_one') IS NULL, to_regrole('sr_three') IS NULL", "t,f")?;
     reset(a)
 }

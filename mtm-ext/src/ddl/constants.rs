@@ -1,5 +1,5 @@
 //! The objects that constants within new expressions name. The server records a dependency for a single `regclass` or its like,
-//! but none for one in an array, a row or a range.
+//! but none for one in an array, a row, a range or the bounds of a partition.
 
 use super::acl::{self, Row};
 use super::describe::{DEFAULTS, as_oid};
@@ -38,7 +38,7 @@ pub(super) fn named_by((class, oid): Object) -> Vec<Object> {
                 unsafe {
                     let text = c_text(constant.as_bytes());
                     let constant = &*pg_sys::stringToNode(text.as_ptr()).cast::<pg_sys::Const>();
-                    if !constant.constisnull && !constant.constbyval {
+                    if !constant.constisnull {
                         collect(constant.consttype, constant.constvalue, &mut all);
                     }
                 }

@@ -90,7 +90,7 @@ fn all(a: &Arena, cases: &[(&str, &str, &str)]) -> Result<()> {
 }
 
 fn by_other_names_within_its_constants(a: &Arena) -> Result<()> {
-    let before = "CREATE VIEW p AS SELECT; CREATE VIEW q AS SELECT; CREATE TABLE t (a regclass);
+    let before = "CREATE VIEW p AS SELECT; CREATE VIEW q AS SELECT; CREATE TABLE t (a regclass) PARTITION BY LIST (a);
         CREATE TYPE pair AS (gone int, n int, c regclass); ALTER TYPE pair DROP ATTRIBUTE gone;
         CREATE TYPE classrange AS RANGE (subtype = regclass)";
     let exchanged = "ALTER VIEW p RENAME TO z; ALTER VIEW q RENAME TO p";
@@ -99,6 +99,7 @@ fn by_other_names_within_its_constants(a: &Arena) -> Result<()> {
         a,
         &[
             (before, view, exchanged),
+            (before, "CREATE TABLE n PARTITION OF t FOR VALUES IN ('p')", exchanged),
             (before, view, "DROP VIEW p; CREATE VIEW p AS SELECT"),
             (before, "CREATE TABLE n (x pair DEFAULT '(,p)')", exchanged),
             (before, "CREATE INDEX ON t (a) WHERE a <@ '{[p,)}'::classmultirange", exchanged),

@@ -146,14 +146,17 @@ unsafe fn refresh_text(refresh: *const pg_sys::RefreshMatViewStmt) -> Vec<u8> {
     [b"REFRESH MATERIALIZED VIEW ", &catalog::qualified_name(view)[..], rest].concat()
 }
 
-/// DROP INDEX with whole names, for the same reason. What is missing here is left out; `None` if all is.
+/// DROP INDEX with whole names, for the same reason. What is missing here or temporary is left out; `None` if all is.
 unsafe fn drop_text(drop: *const pg_sys::DropStmt) -> Option<Vec<u8>> {
     // SAFETY: indexes are named by lists of String nodes.
     let found = unsafe {
         let names = elements::<pg_sys::List>((*drop).objects).into_iter();
         names.map(|names| look_up(pg_sys::makeRangeVarFromNameList(names))).collect::<Vec<_>>()
     };
-    let names: Vec<_> = found.into_iter().filter_map(catalog::qualified_name_if_there).collect();
+    let is_common =
+        |index: &_| !temporary_dependencies::is_temporary(pg_sys::RelationRelationId, *index);
+    let names: Vec<_> =
+        found.into_iter().filter(is_common).filter_map(catalog::qualified_name_if_there).collect();
     if names.is_empty() {
         return None;
     }

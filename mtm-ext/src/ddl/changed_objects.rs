@@ -46,8 +46,6 @@ struct Event {
 enum What {
     Created,
     Altered,
-    /// By the script of an extension: it is locked as if it were compared.
-    AlteredByScript,
     /// Its rows were written anew.
     Rewritten,
     /// With what it was called. `None` if others need not have had it.
@@ -98,6 +96,13 @@ fn level() -> i32 {
 
 fn note(statement: usize, object: (Oid, Oid), what: What) {
     noted(|noted| noted.events.push(Event { object, what, statement, level: level() }));
+}
+
+/// The number that stands for all statements of extensions' scripts.
+const SCRIPT: usize = u32::MAX as usize;
+
+fn script() -> Option<usize> {
+    super::session::within_compared_script().then_some(SCRIPT)
 }
 
 /// A statement is written into the log: on its origin, or on a peer that is about to execute it.
@@ -177,15 +182,7 @@ pub(super) fn notice(
         pg_sys::ObjectAccessType::OAT_DROP => What::Dropped(None),
         _ => return,
     };
-    let Some(statement) = crate::ddl::session::compared() else {
-        if matches!(what, What::Altered)
-            && is_comparable(class)
-            && super::session::within_extension()
-        {
-            note(0, (class, object), What::AlteredByScript);
-        }
-        return;
-    };
+    let Some(statement) = script().or_else(super::session::compared) else { return };
     if [describe::DEFAULTS, describe::PARENTS].contains(&class.to_u32()) {
         // These are reported by their table, but for a default that goes with something else.
         if !matches!(what, What::Dropped(_)) {
@@ -300,7 +297,7 @@ pub(super) unsafe fn compares(
     captured: Option<&Captured>,
     part: bool,
 ) -> Option<usize> {
-    // SAFETY: the caller's promise. Scripts run whole on every node, and may do there what they like;
+    // SAFETY: the caller's promise. For scripts see `SCRIPT`;
     // the other one is how our own work reaches the peers.
     let whole = unsafe {
         matches!(
@@ -394,7 +391,7 @@ pub(super) unsafe fn ended(
     compared: Option<usize>,
     origin: bool,
 ) -> usize {
-    if let Some(statement) = compared {
+    if let Some(statement) = compared.or_else(script) {
         // SAFETY: the caller's promise.
         for object in unsafe { grant_targets::objects(stmt) } {
             // Databases and tablespaces may be one node's alone.
@@ -414,8 +411,8 @@ pub(super) unsafe fn ended(
     mark()
 }
 
-/// After a statement that the peers execute: notes the extensions that it has created or updated. The version is compared,
-/// the names of what their scripts have made, and what these have found by name.
+/// After a statement that the peers execute: notes the extensions that it has created or updated. Their versions are compared,
+/// and what their scripts have found by name.
 ///
 /// # Safety
 /// `stmt` is a utility statement that has just run.
@@ -493,7 +490,7 @@ fn take(theirs: &[Change]) -> Vec<Change> {
         std::mem::take(&mut noted.events)
     });
     let mut objects = BTreeMap::new();
-    let (mut changes, mut of_scripts) = (Vec::new(), BTreeSet::new());
+    let mut changes = Vec::new();
     for Event { object, what, statement, .. } in events {
         let key = (object.0.to_u32(), object.1.to_u32());
         match what {
@@ -506,7 +503,6 @@ fn take(theirs: &[Change]) -> Vec<Change> {
                 let (_, by) = objects.entry(key).or_insert((Deed::Altered, BTreeSet::new()));
                 by.insert((statement, matches!(what, What::Rewritten)));
             }
-            What::AlteredByScript => of_scripts.extend([key]),
             What::Unannounced(_) => {}
             What::Named(identity) => changes.push(only_named(identity, Deed::Altered)),
             What::Dropped(identity) => {
@@ -521,7 +517,7 @@ fn take(theirs: &[Change]) -> Vec<Change> {
         // What is replaced counts as created, and may be altered afterwards.
         let altered =
             objects.iter().filter(|(_, (deed, by))| *deed == Deed::Altered || by.len() > 1);
-        lock_holders::lock_altered(altered.map(|(key, _)| key).chain(&of_scripts).map(object));
+        lock_holders::lock_altered(altered.map(|(key, _)| object(key)));
     }
     if !xact::is_applying() {
         lock_holders::lock_needed_names(objects.keys().map(object));
@@ -541,8 +537,10 @@ fn take(theirs: &[Change]) -> Vec<Change> {
             else {
                 continue;
             };
-            let (definition, rights) =
-                (definition(class, oid, deed, &by), describe::rights(class, oid));
+            // A script may run as the first superuser, whom each server has its own name for.
+            let has_roles = by.iter().any(|(statement, _)| *statement != SCRIPT);
+            let definition = definition(class, oid, deed, &by, has_roles);
+            let rights = describe::rights(class, oid).filter(|_| has_roles);
             let mut change = Change { kind, identity: name, deed, definition, rights };
             default_rights::follow(theirs, &mut change, class, oid);
             changes.push(change);
@@ -559,8 +557,15 @@ fn only_named(Identity { kind, name }: Identity, deed: Deed) -> Change {
 
 /// With the statements that have touched it, and whether they have rewritten it: one of them may have meant another table, which is changed here, too, and is
 /// defined alike. Its rows and comments would differ.
-fn definition(class: Oid, oid: Oid, deed: Deed, by: &BTreeSet<(usize, bool)>) -> Vec<u8> {
+fn definition(
+    class: Oid,
+    oid: Oid,
+    deed: Deed,
+    by: &BTreeSet<(usize, bool)>,
+    has_roles: bool,
+) -> Vec<u8> {
     let mut parts = describe::definition(class, oid);
+    parts.retain(|part| has_roles || !describe::names_roles(part));
     parts.extend(expressions::of_changed(class, oid));
     if deed == Deed::Created {
         parts.extend(expressions::of_new(class, oid));

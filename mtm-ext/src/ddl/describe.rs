@@ -168,25 +168,12 @@ pub(super) fn definition(class: Oid, oid: Oid) -> Vec<Vec<u8>> {
         publication(oid, &mut parts);
     }
     parts.extend(needs(class, oid));
-    if class == pg_sys::ExtensionRelationId {
-        parts.extend(new_members((class, oid)));
-    }
     parts
 }
 
-/// What this transaction has added to an extension: a script can ask what is there before it makes something.
-fn new_members(extension: (Oid, Oid)) -> Vec<Vec<u8>> {
-    let members = temporary_dependencies::parts(extension).into_iter();
-    let mut all: Vec<_> = members
-        .filter(|one| {
-            is_comparable(one.0) && temporary_dependencies::newly_needed(*one).contains(&extension)
-        })
-        .filter(|(class, oid)| !is_here_only(*class, *oid))
-        .filter_map(|(class, oid)| identity(Object { class, oid, column: 0 }))
-        .map(|named| [b"member ", &named.kind[..], b" ", &named.name].concat())
-        .collect();
-    all.sort_unstable();
-    all
+/// Whether a part of a definition is the owner, or the rights on a column.
+pub(super) fn names_roles(part: &[u8]) -> bool {
+    part.starts_with(b"owner ") || part.starts_with(b"rights ")
 }
 
 /// The rights on an object, in the server's order. `None` if nobody has granted or revoked any.

@@ -10,13 +10,15 @@ use std::cell::Cell;
 pub(super) struct Within {
     pub(super) everywhere: bool,
     pub(super) extension: bool,
+    /// That one was announced, and is not something that a remote function does.
+    pub(super) announced_extension: bool,
     pub(super) script_statement: bool,
     /// The number of the innermost one whose changes are compared.
     pub(super) compared: Option<usize>,
 }
 
 thread_local! {
-    static WITHIN: Cell<Within> = const { Cell::new(Within { everywhere: false, extension: false, script_statement: false, compared: None }) };
+    static WITHIN: Cell<Within> = const { Cell::new(Within { everywhere: false, extension: false, announced_extension: false, script_statement: false, compared: None }) };
 }
 
 /// For [`super::statement_stack`], whenever a statement begins or ends.
@@ -32,6 +34,12 @@ pub(crate) fn everywhere() -> bool {
 /// Whether an extension is being created or updated.
 pub(super) fn within_extension() -> bool {
     WITHIN.get().extension
+}
+
+/// Whether the script of one runs whose outcome is compared between nodes.
+pub(super) fn within_compared_script() -> bool {
+    // SAFETY: a variable of the session.
+    WITHIN.get().announced_extension && unsafe { pgrx::pg_sys::creating_extension }
 }
 
 /// Whether a statement of its script is being executed for which event triggers fire.

@@ -78,6 +78,9 @@ fn change<R>(work: impl FnOnce(&mut Vec<Entry>) -> R) -> R {
         session::set_within(session::Within {
             everywhere: all.iter().any(|entry| entry.running.everywhere),
             extension: all.iter().any(|entry| entry.running.of_extension),
+            announced_extension: all.iter().enumerate().any(|(at, Entry { running, .. })| {
+                running.of_extension && (running.is_of_origin || at == 0)
+            }),
             script_statement: all.iter().any(|entry| entry.running.fires_in_script),
             compared: all.iter().rev().find_map(|entry| entry.running.compared),
         });
@@ -175,6 +178,14 @@ pub(super) fn take_rebuilt(is_valid: impl Fn(&Name) -> bool) -> Vec<Name> {
             _ => None,
         });
         lists.flat_map(|list| list.extract_if(.., |name| is_valid(name))).collect()
+    })
+}
+
+/// The table of the `CLUSTER ... USING` that is running.
+pub(super) fn clustered() -> Option<pg_sys::Oid> {
+    RUNNING.with_borrow(|all| match all.last()?.running.captured.as_ref()? {
+        Captured::Maintained(before) => before.marks.as_ref().map(|(table, _)| *table),
+        _ => None,
     })
 }
 

@@ -2,7 +2,7 @@
 
 use super::arena::Arena;
 use super::checks;
-use super::schema_races::{ROLES_EXCHANGED, all_alike, all_lose, race};
+use super::schema_races::{ROLES_EXCHANGED, all_alike, all_lose, race, random, reset};
 use anyhow::Result;
 
 checks!("schema_details":
@@ -13,6 +13,8 @@ checks!("schema_details":
     said_of_another_column,
     scripts_that_find_something_else,
     scripts_that_make_something_else,
+    scripts_of_contrib,
+    indexes_dropped_with_temporary_ones,
     another_state_of_an_aggregate,
     members_of_another_family,
     another_partition_is_detached,
@@ -56,6 +58,9 @@ pub(super) fn install_scripts(a: &Arena) -> Result<()> {
             "--1--asks.sql",
             "DO $$ BEGIN IF to_regclass('t') IS NULL THEN CREATE TABLE one (); ELSE CREATE TABLE other (); END IF; END $$;",
         ),
+        ("--1--drops.sql", "DROP TABLE IF EXISTS t;"),
+        ("--1--alters.sql", "ALTER TABLE IF EXISTS t ADD b int;"),
+        ("--1--grants.sql", "GRANT SELECT ON ALL TABLES IN SCHEMA sr TO PUBLIC;"),
         ("--1--renames.sql", "ALTER FUNCTION f RENAME TO z; ALTER FUNCTION g RENAME TO f;"),
         (
             "--1--relabels.sql",
@@ -89,7 +94,40 @@ fn scripts_that_find_something_else(a: &Arena) -> Result<()> {
 
 fn scripts_that_make_something_else(a: &Arena) -> Result<()> {
     install_scripts(a)?;
-    all_lose(a, &[race("", "CREATE EXTENSION sr_script VERSION asks", "CREATE TABLE t ()")])
+    let open = [
+        "CREATE EXTENSION sr_script VERSION drops",
+        "CREATE EXTENSION sr_script VERSION asks",
+        "CREATE EXTENSION sr_script VERSION alters",
+        "CREATE EXTENSION sr_script VERSION grants",
+    ];
+    all_lose(a, &open.map(|open| race("", open, "CREATE TABLE t ()")))
+}
+
+/// The comparison refuses none of those that come with the server.
+fn scripts_of_contrib(a: &Arena) -> Result<()> {
+    const NEW: &str = "SELECT name FROM pg_available_extensions WHERE installed_version IS NULL AND comment IS NOT NULL
+        AND name NOT IN ('referee', 'adminpack', 'sepgsql') AND name !~ '(^|_)pl'";
+    reset(a)?;
+    let names = a.ask(1, NEW)?;
+    anyhow::ensure!(names.split(';').count() > 20, "{names}");
+    for name in names.split(';') {
+        a.run(2, &format!("CREATE EXTENSION IF NOT EXISTS \"{name}\" SCHEMA sr CASCADE"))?;
+    }
+    random::compare(a)?;
+    // All at once would fill the table of locks.
+    for name in names.split(';') {
+        a.run(3, &format!("DROP EXTENSION IF EXISTS \"{name}\" CASCADE"))?;
+    }
+    reset(a)
+}
+
+fn indexes_dropped_with_temporary_ones(a: &Arena) -> Result<()> {
+    reset(a)?;
+    a.run(1, "CREATE TABLE sr.t (a int); CREATE INDEX i ON sr.t (a)")?;
+    let session = a.on(1)?;
+    session.run("CREATE TEMP TABLE u (a int); CREATE INDEX j ON u (a)")?;
+    session.run("DROP INDEX j, sr.i")?;
+    a.expect("SELECT to_regclass('sr.i') IS NULL", "t")
 }
 
 fn said_of_another_column(a: &Arena) -> Result<()> {

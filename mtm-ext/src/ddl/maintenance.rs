@@ -122,7 +122,22 @@ fn marks(table: Oid) -> Vec<Mark> {
 pub(super) fn after(before: Before) {
     announce_repaired(before.invalid);
     let Some((table, known)) = before.marks else { return };
-    for [index, _] in marks(table).into_iter().filter(|mark| !known.contains(mark)) {
+    announce(marks(table).into_iter().filter(|mark| !known.contains(mark)));
+}
+
+/// Before a commit, which may be that of one partition: the statement can fail at the next one.
+pub(super) fn before_commit() {
+    let Some(table) = super::statement_stack::clustered() else { return };
+    // SAFETY: inside a transaction, which is to see what it has written.
+    let own = unsafe {
+        pg_sys::CommandCounterIncrement();
+        pg_sys::GetTopTransactionIdIfAny().into_inner()
+    };
+    announce(marks(table).into_iter().filter(|[_, writer]| writer.to_u32() == own));
+}
+
+fn announce(marks: impl Iterator<Item = Mark>) {
+    for [index, _] in marks {
         // SAFETY: a lock of this transaction, and look-ups that say no of what is gone.
         let table = unsafe {
             let table = pg_sys::IndexGetRelation(index, true);

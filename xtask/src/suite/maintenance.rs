@@ -11,6 +11,7 @@ use std::time::Duration;
 
 checks!("maintenance":
     cluster_marks_the_index_everywhere,
+    partitions_marked_before_a_failure,
     an_index_that_a_rewrite_makes_valid,
     an_index_made_valid_before_a_failure,
     an_index_that_a_refresh_makes_valid,
@@ -198,4 +199,20 @@ fn copies_of_an_index_are_rebuilt_on_their_node(a: &Arena) -> Result<()> {
         }
     }
     a.run(1, "DROP TABLE mt_left").map(drop)
+}
+
+fn partitions_marked_before_a_failure(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE mt_half(id int PRIMARY KEY) PARTITION BY LIST (id);
+         CREATE TABLE mt_half1 PARTITION OF mt_half FOR VALUES IN (1); CREATE TABLE mt_half2 PARTITION OF mt_half DEFAULT",
+    )?;
+    let (reader, session) = (a.on(1)?, a.on(1)?);
+    reader.run("BEGIN; TABLE mt_half2")?;
+    session.run("SET lock_timeout = '3s'")?;
+    let error = session.refused("CLUSTER mt_half USING mt_half_pkey")?;
+    reader.run("ROLLBACK")?;
+    ensure!(error.state == "55P03", "{error}");
+    a.same("SELECT indisclustered FROM pg_index WHERE indrelid = 'mt_half1'::regclass")?;
+    a.run(1, "DROP TABLE mt_half").map(drop)
 }

@@ -158,6 +158,7 @@ pub(crate) fn before_commit() {
         unsafe { pg_sys::CommandCounterIncrement() };
         valid_index(name).is_some()
     }));
+    super::maintenance::before_commit();
     let Some(mut work) = UNDER_WAY.take() else { return };
     if !work.ends {
         work.commits += 1;

@@ -19,6 +19,10 @@ const SERVER: Needed = &[
     ("postgresql-contrib", "/usr/share/postgresql/15/extension/hstore.control"),
 ];
 
+/// A trusted language with an interpreter.
+const FOR_LANGUAGES: Needed =
+    &[("postgresql-pltcl-15", "/usr/share/postgresql/15/extension/pltcl.control")];
+
 /// What the extension is compiled with.
 const FOR_EXTENSION: Needed = &[
     ("libpq-dev", "/usr/include/postgresql/libpq-fe.h"),
@@ -154,6 +158,7 @@ pub fn ensure_for_tests() -> Result<()> {
         FOR_EXTENSION,
         FOR_SERVER,
         FOR_MODELS,
+        FOR_LANGUAGES,
         FOR_BALANCING,
         FOR_MONITORING,
         FOR_PAGES,
@@ -185,6 +190,14 @@ pub fn ensure_for_sources() -> Result<()> {
 /// As [`ensure`].
 pub fn ensure_for_models() -> Result<()> {
     install(FOR_MODELS)
+}
+
+/// Makes sure that the usual server has PL/Tcl.
+///
+/// # Errors
+/// As [`ensure`].
+pub fn ensure_for_languages() -> Result<()> {
+    install(FOR_LANGUAGES)
 }
 
 /// Makes sure that there is a load balancer.

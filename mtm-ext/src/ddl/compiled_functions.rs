@@ -1,7 +1,7 @@
 //! What PL/pgSQL keeps of a function for the life of a process, such as the types of its variables. It finds them with the
 //! path and the settings of whoever calls first, and a worker serves one role after the other. So what was compiled for
 //! one is compiled anew for the next, as if each had a session of his own. The other trusted languages have an interpreter
-//! for each role.
+//! for each role: see [`super::interpreters`].
 
 use super::applying::{self, Execution};
 use super::retry_without_functions::{Kind, kind};
@@ -125,7 +125,9 @@ unsafe extern "C-unwind" fn may_begin(function: *const pg_sys::FmgrInfo) {
     // Also where nobody has foreseen a call: for the cast of a key, or while a query is planned.
     function_rights::refuse_left();
     // SAFETY: the server's argument.
-    found_functions::check(unsafe { (*function).fn_oid }, CALLERS.with_borrow(Vec::is_empty));
+    let function = unsafe { (*function).fn_oid };
+    found_functions::check(function, CALLERS.with_borrow(Vec::is_empty));
+    super::interpreters::check_function(function);
 }
 
 fn is_plpgsql(function: &pg_sys::FmgrInfo) -> bool {

@@ -62,6 +62,7 @@ mod hash_partitions;
 mod if_exists;
 mod impersonation;
 mod import_foreign_schema;
+mod interpreters;
 mod key_fields;
 mod lent_schema;
 mod local_objects;

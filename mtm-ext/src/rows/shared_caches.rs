@@ -72,7 +72,7 @@ pub(crate) fn owner() -> Option<Oid> {
 }
 
 /// The same, if his functions have the whole path.
-pub(super) fn needy_owner() -> Option<Oid> {
+pub(crate) fn needy_owner() -> Option<Oid> {
     TURN.get().filter(|turn| turn.is_needy).map(|turn| turn.owner)
 }
 

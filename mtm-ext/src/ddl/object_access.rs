@@ -76,6 +76,7 @@ extern "C-unwind" fn note(
 ) {
     if access == pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE {
         crate::rows::refuse_new_checks();
+        crate::rows::planner_policies::before_call(object);
         (callbacks().calls)();
         crate::transaction::snapshot::before_function(object);
         let setval = [pg_sys::F_SETVAL_REGCLASS_INT8, pg_sys::F_SETVAL_REGCLASS_INT8_BOOL];

@@ -37,3 +37,14 @@ unsafe extern "C-unwind" fn planner(
     }
     plan
 }
+
+/// A call is prepared, perhaps for a virtual column. This one function of the server computes what is constant in any
+/// partition key, as the planner does.
+pub(crate) fn before_call(function: pg_sys::Oid) {
+    if function.to_u32() == pg_sys::F_SATISFIES_HASH_PARTITION
+        && User::current().is_confined_past_policies()
+        && !crate::pg::xact::is_applying()
+    {
+        rights::force_policies(true);
+    }
+}

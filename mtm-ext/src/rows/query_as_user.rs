@@ -199,7 +199,11 @@ fn cursor() -> pg_sys::Portal {
 fn run<R>(query: &Query, work: impl FnOnce() -> R) -> R {
     match query {
         Query::Users(statement) => as_user(statement, work),
-        Query::Ours(table) => query_as_owner::as_owner(*table, |_| work()),
+        Query::Ours(table) => query_as_owner::as_owner(*table, |_| {
+            // The cursor's own policies are settled. A virtual column can come to run other queries.
+            crate::pg::rights::force_policies(true);
+            work()
+        }),
     }
 }
 

@@ -16,6 +16,7 @@ checks!("applied_as":
     definers_without_a_path,
     everybody_may_see_more_than_an_owner,
     functions_found_by_name,
+    owners_share_no_interpreter,
     policies_hold_for_functions,
     functions_in_closed_schemas,
     constants_of_domains,
@@ -216,6 +217,17 @@ fn policies_hold_for_functions(a: &Arena) -> Result<()> {
          CREATE INDEX ON ap_u(id) WHERE id > (populate_record(NULL::ap_c, 'a=>1'::hstore)).a",
     )?;
     a.run(1, "SET ROLE ap_bob; ALTER TABLE ap_u SET LOGGED")?;
+    if major() >= 18 {
+        a.run(
+            2,
+            "SET ROLE ap_bob; CREATE DOMAIN ap_e AS int CHECK (set_config('restrict_nonsystem_relation_kind', '', true) = ''
+               AND query_to_xml('TABLE public.ap_shown', false, true, '')::text NOT LIKE '%<id>%'); CREATE TYPE ap_f AS (a ap_e);
+             CREATE TABLE ap_p(i int) PARTITION BY HASH ((i + (populate_record(NULL::ap_f, 'a=>1'::hstore)).a));
+             CREATE UNLOGGED TABLE ap_v(o oid, v bool GENERATED ALWAYS AS (satisfies_hash_partition(o, 1, 0, 1)))",
+        )?;
+        a.run(2, "INSERT INTO ap_v VALUES ('ap_p'::regclass)")?;
+        a.run(1, "SET ROLE ap_bob; ALTER TABLE ap_v SET LOGGED")?;
+    }
     a.run(1, GONE).map(drop)
 }
 
@@ -608,4 +620,26 @@ fn constants_in_the_key_of_an_ancestor(a: &Arena) -> Result<()> {
     a.run(1, &format!("{GONE}; DROP ACCESS METHOD ap_heap"))?;
     ensure!(heard.iter().all(|one| one.as_ref().is_ok_and(Vec::is_empty)), "{heard:?}");
     Ok(())
+}
+
+/// Functions that need the whole path run as one role, for which Tcl has one interpreter.
+fn owners_share_no_interpreter(a: &Arena) -> Result<()> {
+    if !crate::host::is_usual() || a.cluster.kind != crate::cluster::Kind::Multimaster {
+        return Ok(());
+    }
+    make_roles(a)?;
+    crate::packages::ensure_for_languages()?;
+    a.run(1, "CREATE EXTENSION pltcl")?;
+    let bob = a.on(1)?;
+    bob.run(
+        "SET ROLE ap_bob; CREATE FUNCTION public.ap_leaves(int) RETURNS int IMMUTABLE LANGUAGE pltcl AS 'set ::left $1';
+         CREATE FUNCTION public.ap_outer(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN ap_leaves($1); END';
+         CREATE TABLE ap_tcl(id int PRIMARY KEY); CREATE INDEX ON ap_tcl (ap_outer(id))",
+    )?;
+    let error = bob.refused("INSERT INTO ap_tcl VALUES (1)")?;
+    ensure!(error.state == "42501" && error.message.contains("interpreter"), "{error}");
+    bob.run("ALTER FUNCTION ap_outer SET search_path = public")?;
+    bob.run("INSERT INTO ap_tcl VALUES (1)")?;
+    a.run(1, "DROP EXTENSION pltcl CASCADE")?;
+    a.run(1, GONE).map(drop)
 }

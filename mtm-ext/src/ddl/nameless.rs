@@ -143,7 +143,11 @@ fn constraint(oid: Oid) -> Option<(Oid, Named)> {
         let kind = column(server::CONTYPE).value() as u8;
         (kind, name, as_oid(column(server::CONRELID)), as_oid(column(server::CONTYPID)))
     })?;
-    if !b"cfn".contains(&kind) || domain == pg_sys::InvalidOid && !is_permanent(table) {
+    let lasts = || match domain {
+        pg_sys::InvalidOid => is_permanent(table),
+        _ => !super::temporary_dependencies::is_temporary(pg_sys::TypeRelationId, domain),
+    };
+    if !b"cfn".contains(&kind) || !lasts() {
         return None;
     }
     let whole = if domain == pg_sys::InvalidOid {

@@ -276,7 +276,8 @@ pub(super) fn parts(object: Object) -> Vec<Object> {
 pub(super) fn newly_needed_by_parts(object: Object) -> Vec<Object> {
     let (mut inside, mut open, mut found) = (HashSet::new(), vec![object], Vec::new());
     while let Some(one) = open.pop() {
-        if inside.insert(one) {
+        // What a script leaves in its temporary schema is gone on the peers.
+        if inside.insert(one) && !is_temporary(one.0, one.1) {
             open.extend(parts(one));
             found.extend(newly_needed(one));
         }

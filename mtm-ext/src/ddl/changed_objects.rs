@@ -515,8 +515,9 @@ fn take(theirs: &[Change]) -> Vec<Change> {
     let object = |(class, oid): &(u32, u32)| (Oid::from(*class), Oid::from(*oid));
     if !applying::replays() {
         // What is replaced counts as created, and may be altered afterwards.
-        let altered =
-            objects.iter().filter(|(_, (deed, by))| *deed == Deed::Altered || by.len() > 1);
+        let altered = objects.iter().filter(|(_, (deed, by))| {
+            *deed == Deed::Altered || by.len() > 1 || by.contains(&(SCRIPT, false))
+        });
         lock_holders::lock_altered(altered.map(|(key, _)| object(key)));
     }
     if !xact::is_applying() {
@@ -635,11 +636,16 @@ fn refuse(message: String, detail: &str) {
 }
 
 /// In a replay: an ERROR if other objects were touched here. A function can bring that about on purpose, as by another path,
-/// and what follows would be done to those. Indexes may have been left for later.
+/// and what follows would be done to those. Indexes may have been left for later, and what a script makes is up to this node's
+/// package.
 fn refuse_other_objects(theirs: &[Change], here: &[Change]) {
+    let of_script = format!("number {SCRIPT}");
     let objects = |changes: &[Change]| -> Vec<Change> {
-        let counts =
-            |one: &&Change| !one.kind.ends_with(b"index") && one.kind != b"table constraint";
+        let counts = |one: &&Change| {
+            !one.kind.ends_with(b"index")
+                && one.kind != b"table constraint"
+                && !one.definition.ends_with(of_script.as_bytes())
+        };
         let named = |one: &Change| Change { definition: Vec::new(), rights: None, ..one.clone() };
         changes.iter().filter(counts).map(named).collect()
     };

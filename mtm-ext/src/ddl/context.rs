@@ -96,7 +96,19 @@ pub(super) fn settings_of_call() -> Vec<(Vec<u8>, Vec<u8>)> {
     if only_reads {
         taken.push((READ_ONLY.to_vec(), b"on".to_vec()));
     }
+    taken.extend(as_replica());
     taken
+}
+
+const REPLICATION_ROLE: &[u8] = b"session_replication_role";
+
+/// The setting by which this session fires no ordinary triggers, for what every node executes by itself.
+pub(super) fn as_replica() -> Option<(Vec<u8>, Vec<u8>)> {
+    // SAFETY: a setting of this session.
+    let role = unsafe { pg_sys::SessionReplicationRole };
+    (role == pg_sys::SESSION_REPLICATION_ROLE_REPLICA.cast_signed()
+        && session::writes(Protocol::THIRD))
+    .then(|| (REPLICATION_ROLE.to_vec(), b"replica".to_vec()))
 }
 
 /// With whose rights other nodes take custom settings: the session's user or the current one may have set them.
@@ -333,7 +345,8 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
         ensure(name, if places { tablespace::default_or_none(value, current) } else { value });
     }
     set(b"check_function_bodies", b"off");
-    ensure(b"session_replication_role", if whole { b"origin" } else { b"replica" });
+    let fires = whole && !s.settings.iter().any(|(name, _)| name == REPLICATION_ROLE);
+    ensure(REPLICATION_ROLE, if fires { b"origin" } else { b"replica" });
     // A schema change has it only for SET role FROM CURRENT.
     if let Some((_, name)) = s.settings.iter().find(|(of, name)| of == ROLE && name != b"none") {
         set_role(asks, name);

@@ -50,6 +50,8 @@ pub(super) struct Running {
     pub(super) rewrites: Rewrites,
     /// Whether it creates or updates an extension.
     pub(super) of_extension: bool,
+    /// Whether that is ours, whose script mends on each node what is wrong there.
+    pub(super) updates_us: bool,
     /// Whether it is a statement of such a one's script for which event triggers fire.
     pub(super) fires_in_script: bool,
     /// Every node executes it by itself: what it does here is not sent.
@@ -79,7 +81,7 @@ fn change<R>(work: impl FnOnce(&mut Vec<Entry>) -> R) -> R {
             everywhere: all.iter().any(|entry| entry.running.everywhere),
             extension: all.iter().any(|entry| entry.running.of_extension),
             announced_extension: all.iter().enumerate().any(|(at, Entry { running, .. })| {
-                running.of_extension && (running.is_of_origin || at == 0)
+                running.of_extension && !running.updates_us && (running.is_of_origin || at == 0)
             }),
             script_statement: all.iter().any(|entry| entry.running.fires_in_script),
             compared: all.iter().rev().find_map(|entry| entry.running.compared),

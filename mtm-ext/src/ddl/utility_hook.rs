@@ -74,8 +74,11 @@ unsafe fn without_events(
             | NodeTag::T_ClusterStmt
             | NodeTag::T_VacuumStmt
     );
+    // What every node executes by itself has its origin's role.
+    let is_whole = applying::execution() == applying::Execution::Whole
+        && super::temporary_in_scripts::has_scratch();
     // SAFETY: a utility statement.
-    if applying::running() && fires_none && !alone || unsafe { is_of_nodes(pstmt) } {
+    if applying::running() && fires_none && !alone && !is_whole || unsafe { is_of_nodes(pstmt) } {
         pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND
     } else {
         context
@@ -366,6 +369,7 @@ unsafe fn look(
         running.local = super::local_tables::at_stake(stmt);
         running.of_extension =
             matches!(tag(stmt), NodeTag::T_CreateExtensionStmt | NodeTag::T_AlterExtensionStmt);
+        running.updates_us = classify::updates_us(stmt);
         running.fires_in_script = pg_sys::creating_extension
             && pg_sys::command_tag_event_trigger_ok(pg_sys::CreateCommandTag(stmt));
         running.pending_drop =
@@ -523,7 +527,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
         {
             sequences::like_identity(&running.copied, table);
         }
-        if classify::updates_us(stmt) {
+        if running.updates_us {
             sequences::join_cycles();
         }
         if matches!(tag(stmt), NodeTag::T_CreateEventTrigStmt | NodeTag::T_AlterEventTrigStmt) {

@@ -115,7 +115,8 @@ fn by_other_names_within_its_constants(a: &Arena) -> Result<()> {
 fn by_a_script_that_renames(a: &Arena) -> Result<()> {
     super::schema_details::install_scripts(a)?;
     let before = "CREATE FUNCTION f() RETURNS int RETURN 1; CREATE FUNCTION g() RETURNS int RETURN 2;
-        CREATE TYPE e AS ENUM ('a', 'b'); CREATE TABLE t (a e); CREATE EXTENSION sr_script VERSION '1'";
+        CREATE TYPE e AS ENUM ('a', 'b'); CREATE TABLE t (a e); CREATE EXTENSION sr_script VERSION '1';
+        ALTER EXTENSION sr_script ADD FUNCTION f; ALTER EXTENSION sr_script ADD FUNCTION g";
     all(
         a,
         &[

@@ -13,6 +13,8 @@ checks!("schema_details":
     said_of_another_column,
     scripts_that_find_something_else,
     scripts_that_make_something_else,
+    scripts_that_leave_temporary_objects,
+    scripts_fire_what_their_origin_fires,
     scripts_of_contrib,
     indexes_dropped_with_temporary_ones,
     another_state_of_an_aggregate,
@@ -58,10 +60,13 @@ pub(super) fn install_scripts(a: &Arena) -> Result<()> {
             "--1--asks.sql",
             "DO $$ BEGIN IF to_regclass('t') IS NULL THEN CREATE TABLE one (); ELSE CREATE TABLE other (); END IF; END $$;",
         ),
+        ("--1--leaves.sql", "CREATE PROCEDURE pg_temp.p() LANGUAGE plpgsql AS 'BEGIN END'; CREATE DOMAIN pg_temp.d int CHECK (true);"),
+        ("--1--deletes.sql", "DELETE FROM t;"),
         ("--1--drops.sql", "DROP TABLE IF EXISTS t;"),
         ("--1--alters.sql", "ALTER TABLE IF EXISTS t ADD b int;"),
         ("--1--grants.sql", "GRANT SELECT ON ALL TABLES IN SCHEMA sr TO PUBLIC;"),
-        ("--1--renames.sql", "ALTER FUNCTION f RENAME TO z; ALTER FUNCTION g RENAME TO f;"),
+        ("--1--renames.sql", "CREATE OR REPLACE FUNCTION f() RETURNS int RETURN 3; CREATE OR REPLACE FUNCTION g() RETURNS int RETURN 4;
+             ALTER FUNCTION f RENAME TO z; ALTER FUNCTION g RENAME TO f;"),
         (
             "--1--relabels.sql",
             "ALTER TYPE e RENAME VALUE 'a' TO 'z'; ALTER TYPE e RENAME VALUE 'b' TO 'a';",
@@ -101,6 +106,32 @@ fn scripts_that_make_something_else(a: &Arena) -> Result<()> {
         "CREATE EXTENSION sr_script VERSION grants",
     ];
     all_lose(a, &open.map(|open| race("", open, "CREATE TABLE t ()")))
+}
+
+fn scripts_that_leave_temporary_objects(a: &Arena) -> Result<()> {
+    install_scripts(a)?;
+    reset(a)?;
+    let session = a.on(1)?;
+    session.run("CREATE EXTENSION sr_script SCHEMA sr VERSION leaves")?;
+    session.run("DISCARD TEMP")?;
+    random::compare(a)?;
+    reset(a)
+}
+
+fn scripts_fire_what_their_origin_fires(a: &Arena) -> Result<()> {
+    install_scripts(a)?;
+    reset(a)?;
+    a.run(
+        1,
+        "CREATE TABLE sr.t (a int PRIMARY KEY); CREATE TABLE sr.u (a int REFERENCES sr.t ON DELETE CASCADE);
+         INSERT INTO sr.t VALUES (1); INSERT INTO sr.u VALUES (1);
+         CREATE FUNCTION sr.notes() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO sr.u VALUES (NULL); END';
+         CREATE EVENT TRIGGER sr_always ON ddl_command_end WHEN TAG IN ('CREATE EXTENSION') EXECUTE FUNCTION sr.notes();
+         ALTER EVENT TRIGGER sr_always ENABLE ALWAYS",
+    )?;
+    a.run(1, "SET session_replication_role = replica; CREATE EXTENSION sr_script SCHEMA sr VERSION deletes")?;
+    a.expect("SELECT count(a), count(*) FROM sr.u", "1,2")?;
+    reset(a)
 }
 
 /// The comparison refuses none of those that come with the server.

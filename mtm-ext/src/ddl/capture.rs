@@ -60,8 +60,8 @@ pub(crate) unsafe fn before(
         }
         // SAFETY: as above.
         Scope::Everywhere if unsafe { concerns_nobody(stmt) } => None,
-        // SAFETY: as above.
         Scope::Everywhere
+            // SAFETY: as above.
             if crate::guc::guesses() && unsafe { !awaits_effect(stmt) && does_nothing(stmt) } =>
         {
             Some(Captured::Skipped)

@@ -192,7 +192,9 @@ fn statistics(oid: Oid) -> Option<(Oid, Named)> {
         };
         (as_oid(column(server::STXRELID)), as_oid(column(server::STXNAMESPACE)), name, kinds)
     })
-    .filter(|(table, ..)| is_permanent(*table))?;
+    .filter(|(table, ..)| is_permanent(*table))
+    // SAFETY: a look-up of the schema's name. A new type of a column makes temporary ones anew, too.
+    .filter(|(_, schema, ..)| unsafe { !pg_sys::isAnyTempNamespace(*schema) })?;
     let columns = written(pg_sys::F_PG_GET_STATISTICSOBJDEF_COLUMNS, oid);
     let what = [catalog::qualified_name(table), kinds, columns].join(&b' ');
     Some((schema, Named { kind: Kind::Statistics, what, name }))

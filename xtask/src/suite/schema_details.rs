@@ -17,6 +17,7 @@ checks!("schema_details":
     scripts_fire_what_their_origin_fires,
     scripts_of_contrib,
     indexes_dropped_with_temporary_ones,
+    temporary_statistics_are_made_anew,
     another_state_of_an_aggregate,
     members_of_another_family,
     another_partition_is_detached,
@@ -150,6 +151,16 @@ fn scripts_of_contrib(a: &Arena) -> Result<()> {
         a.run(3, &format!("DROP EXTENSION IF EXISTS \"{name}\" CASCADE"))?;
     }
     reset(a)
+}
+
+fn temporary_statistics_are_made_anew(a: &Arena) -> Result<()> {
+    reset(a)?;
+    let session = a.on(1)?;
+    session.run("CREATE TABLE sr.t (a int, b int)")?;
+    session.run("CREATE STATISTICS pg_temp.s ON a, b FROM sr.t")?;
+    session.run("ALTER TABLE sr.t ALTER a TYPE bigint")?;
+    session.run("DISCARD TEMP")?;
+    random::compare(a)
 }
 
 fn indexes_dropped_with_temporary_ones(a: &Arena) -> Result<()> {

@@ -266,6 +266,12 @@ fn nothing_takes_the_place_of_what_moves(a: &Arena) -> Result<()> {
     there.run("CREATE DOMAIN ctl_early AS int")?;
     old.moves(&new, &[], false, &["the new side has type public.ctl_early of role ctl_owner"])?;
     there.run("DROP DOMAIN ctl_early")?;
+    admin.run("CREATE TRUSTED LANGUAGE ctl_tongue HANDLER plpgsql_call_handler")?;
+    new.server.session(1)?.run("CREATE LANGUAGE ctl_tongue HANDLER plpgsql_call_handler")?;
+    old.moves(&new, &[], false, &["language ctl_tongue is untrusted on the new side only"])?;
+    for side in [&old, &new] {
+        side.server.session(1)?.run("DROP LANGUAGE ctl_tongue")?;
+    }
 
     // pg_dump stands still behind its snapshot, while a name is changed forth and back.
     let holder = old.server.session(1)?;

@@ -134,6 +134,12 @@ pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
     };
     let joined = powers.iter().filter(joins);
     found.extend(joined.map(|row| format!("{}, which has rights on the new side", row[0])));
+    // The owner of a trusted language can rename it, and functions find theirs by name.
+    let trusted = old.ask("SELECT lanname FROM pg_language WHERE lanpltrusted")?.concat();
+    let untrusted =
+        new.ask("SELECT lanname FROM pg_language WHERE NOT lanpltrusted", &[])?.concat();
+    let raised = untrusted.iter().filter(|language| trusted.contains(language));
+    found.extend(raised.map(|name| format!("language {name} is untrusted on the new side only")));
     found.extend(new.ask(PRESENT, &[])?.concat());
     Ok(found)
 }

@@ -3,34 +3,25 @@
 //! If the server reports all that a statement does, its first effect announces it: nothing travels of one that finds nothing
 //! to do, and what event triggers have done before stands before it.
 
+use super::captured::{Announcement, Captured};
 use super::classify::command_tag;
 use super::message::{emit, log};
 use crate::pg::parse::tag;
 use crate::pg::xact::mark_replicable;
-use mtm_logrep::ddl::{Message, Rows, Statement};
+use mtm_logrep::ddl::{Message, Rows};
 use pgrx::pg_sys::{self, NodeTag};
 
-/// What the peers are told before they execute a statement.
-#[derive(Clone, Debug)]
-pub(crate) struct Announcement {
-    /// The messages that must stand right before it.
-    pub(super) lists: Vec<Vec<u8>>,
-    pub(super) statement: Statement,
-}
-
 impl Announcement {
-    pub(super) fn write(self) {
+    /// Returns what is left to say after the statement.
+    pub(super) fn write(self) -> Captured {
+        let left = if self.has_end() { Captured::End } else { Captured::Nothing };
         mark_replicable();
         self.lists.iter().for_each(|list| log(list));
         if self.statement.rows == Rows::WithRewritten {
             crate::rows::custom_settings::before_rewrite();
         }
         emit(&Message::Statement(self.statement));
-    }
-
-    /// Whether the statement's end is to be announced, too.
-    pub(super) fn has_end(&self) -> bool {
-        self.statement.rows != Rows::Ordinary
+        left
     }
 }
 

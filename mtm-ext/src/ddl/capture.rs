@@ -1,7 +1,7 @@
 //! Capturing a schema change on its origin: whether it goes to the peers, and its message in the log.
 
-use super::announcement::{Announcement, awaits_effect};
-use super::captured::Captured;
+use super::announcement::awaits_effect;
+use super::captured::{Announcement, Captured};
 use super::classify::{Scope, command_tag, concerns_nobody, scope};
 use super::if_exists::{does_nothing, drops_nothing};
 use super::local_statements::{self, Reach};
@@ -241,11 +241,7 @@ unsafe fn announce(stmt: *mut pg_sys::Node, text: Vec<u8>) -> Option<Captured> {
     let (owned, awaits) = unsafe { (owned_objects::list(stmt), awaits_effect(stmt)) };
     let lists = owned.into_iter().chain(revoked_rights::list(&shipment.text)).collect();
     let announcement = Announcement { lists, statement: statement(shipment, settings) };
-    Some(if awaits {
-        Captured::Pending(Box::new(announcement))
-    } else {
-        Captured::announced(announcement)
-    })
+    Some(if awaits { Captured::Pending(Box::new(announcement)) } else { announcement.write() })
 }
 
 fn statement(shipment: Shipment, settings: Vec<(Vec<u8>, Vec<u8>)>) -> Statement {

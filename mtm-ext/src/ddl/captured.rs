@@ -1,7 +1,6 @@
 //! What is left to say to the peers when a captured statement has run.
 
-use super::announcement::Announcement;
-use mtm_logrep::ddl::Statement;
+use mtm_logrep::ddl::{Rows, Statement};
 use pgrx::pg_sys::Oid;
 
 /// A schema and a name in it.
@@ -19,6 +18,21 @@ pub(crate) struct Before {
 /// A marked index, and the transaction that wrote that down: another one may move the mark before the statement
 /// has its lock, and the statement move it back.
 pub(super) type Mark = [Oid; 2];
+
+/// What the peers are told before they execute a statement.
+#[derive(Clone, Debug)]
+pub(crate) struct Announcement {
+    /// The messages that must stand right before it.
+    pub(super) lists: Vec<Vec<u8>>,
+    pub(super) statement: Statement,
+}
+
+impl Announcement {
+    /// Whether the statement's end is to be announced, too.
+    pub(super) fn has_end(&self) -> bool {
+        self.statement.rows != Rows::Ordinary
+    }
+}
 
 /// What must still be said after a captured statement has run.
 #[derive(Clone, Debug)]
@@ -47,13 +61,6 @@ pub(crate) enum Captured {
 }
 
 impl Captured {
-    /// Announces a statement.
-    pub(super) fn announced(announcement: Announcement) -> Self {
-        let has_end = announcement.has_end();
-        announcement.write();
-        if has_end { Self::End } else { Self::Nothing }
-    }
-
     /// Whether the statement's end is announced. `None` unless peers execute it as it is, if it does anything.
     pub(super) fn has_end(&self) -> Option<bool> {
         match self {

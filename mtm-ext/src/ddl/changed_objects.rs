@@ -125,7 +125,8 @@ pub(super) fn altered(class: Oid, object: Oid) {
 pub(super) fn defined_concurrently(index: Oid) {
     let (class, is_origin) = (pg_sys::RelationRelationId, !applying::running());
     noted(|noted| noted.travels |= is_origin);
-    if is_here_only(class, super::table_of(index)) {
+    // SAFETY: a cache look-up of an index that this transaction has made.
+    if is_here_only(class, unsafe { pg_sys::IndexGetRelation(index, true) }) {
         return;
     }
     if is_origin {

@@ -126,7 +126,7 @@ pub(super) fn after(before: Before) {
 }
 
 /// Before a commit, which may be that of one partition: the statement can fail at the next one.
-pub(super) fn before_commit() {
+pub(crate) fn before_commit() {
     let Some(table) = super::statement_stack::clustered() else { return };
     // SAFETY: inside a transaction, which is to see what it has written.
     let own = unsafe {

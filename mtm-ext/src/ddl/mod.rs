@@ -120,6 +120,7 @@ pub(crate) use context::{set_for, statement as in_context, within};
 pub(crate) use if_exists::makes_no_table;
 pub(crate) use lent_schema::with_schema;
 pub(crate) use local_tables::{family, is_local, is_object_here, keep_object_here, make_local};
+pub(crate) use maintenance::before_commit as announce_clustered;
 pub(crate) use message::{emit, note_unchecked};
 pub(crate) use retry_without_functions::check_complete;
 pub(crate) use revoked_rights::forget_rights;

@@ -116,7 +116,7 @@ pub(super) fn announce() {
         Some((at, captured, entry.running.pending_drop.take()))
     });
     let Some((at, Captured::Pending(announcement), drop)) = pending else { return };
-    let (captured, number) = (Captured::announced(*announcement), changed_objects::statements());
+    let (captured, number) = (announcement.write(), changed_objects::statements());
     change(|all| {
         (all[at].running.captured, all[at].running.compared) = (Some(captured), Some(number))
     });

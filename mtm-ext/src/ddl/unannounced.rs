@@ -72,15 +72,11 @@ pub(super) fn after(captured: &Captured, effects: &Effects) {
 }
 
 /// The same of its own objects, of which the server may report nothing.
-///
-/// # Safety
-/// `stmt` is a utility statement that has just run.
-pub(super) unsafe fn check_targets(captured: &Captured, stmt: *const pg_sys::Node) {
+pub(super) fn check_targets(captured: &Captured, targets: impl FnOnce() -> Vec<(Oid, Oid)>) {
     if local_objects(captured).is_none() {
         return;
     }
-    // SAFETY: the caller's promise.
-    for (class, object) in unsafe { super::grant_targets::objects(stmt) } {
+    for (class, object) in targets() {
         let access = ObjectAccessType::OAT_POST_ALTER;
         check(captured, Effect { access, class, object, column: 0, former_type: None });
     }

@@ -503,7 +503,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     if let Some(captured) = &running.captured {
         unannounced::after(captured, &running.effects);
         // SAFETY: it has run.
-        unsafe { unannounced::check_targets(captured, stmt) };
+        unannounced::check_targets(captured, || unsafe { super::grant_targets::objects(stmt) });
     }
     // A role's objects get another owner wherever they are.
     // SAFETY: a utility statement.

@@ -64,6 +64,7 @@ const CHECKPOINT_US: u64 = 1_000_000;
 pub fn begins() -> Option<LocalXid> {
     super::subscriptions::before_commit();
     crate::ddl::concurrently::before_commit();
+    crate::ddl::announce_clustered();
     announce_used_sequences();
     crate::ddl::announce_changes();
     crate::rows::large_objects::announce();

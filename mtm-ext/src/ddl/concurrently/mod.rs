@@ -26,8 +26,7 @@ use crate::pg::spi::Spi;
 pub(super) use apply::{apply, create_unused};
 pub(crate) use steps::perform;
 
-use super::announcement::Announcement;
-use super::captured::Name;
+use super::captured::{Announcement, Name};
 use super::{context, emit, generated_names, mark_replicable, statement_stack};
 use crate::pg::index_state::IndexState;
 use crate::pg::parse::{self, bytes, c_text, elements, tag};
@@ -158,7 +157,6 @@ pub(crate) fn before_commit() {
         unsafe { pg_sys::CommandCounterIncrement() };
         valid_index(name).is_some()
     }));
-    super::maintenance::before_commit();
     let Some(mut work) = UNDER_WAY.take() else { return };
     if !work.ends {
         work.commits += 1;

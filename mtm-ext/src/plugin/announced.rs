@@ -1,8 +1,9 @@
 //! Transactions leave at their announcement, as if they had been prepared there.
 
+use super::memory::{self, give_back};
 use super::shared::{
-    Context, PIECE_BYTES, Txn, encode_row, give_back, plugin, send, send_unavailable, take_ddl,
-    take_marker, user_prepared, write,
+    Context, PIECE_BYTES, Txn, encode_row, plugin, send, send_unavailable, take_ddl, take_marker,
+    user_prepared, write,
 };
 use super::state::{Current, Kept, Plugin};
 use super::{group, locks, stream};
@@ -160,6 +161,7 @@ pub(super) unsafe extern "C-unwind" fn message(
             match (Announcement::decode(content), announcement::followers(content)) {
                 (Ok(announcement), Ok(followers)) => {
                     replay(ctx, txn, lsn, &announcement, &followers);
+                    memory::trim();
                 }
                 (Err(error), _) | (_, Err(error)) => {
                     pgrx::error!("malformed announcement in the WAL: {error}")

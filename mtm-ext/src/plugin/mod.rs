@@ -17,6 +17,7 @@ mod commit_marks;
 pub mod decode_loop;
 mod group;
 mod locks;
+mod memory;
 mod moves;
 mod options;
 pub mod parts;

@@ -8,9 +8,10 @@
 //! Pieces of a transaction leave as they are made, so that one of any size needs little memory;
 //! what they belong to is said after the last.
 
+use super::memory::give_back;
 use super::shared::{
-    Context, PIECE_BYTES, Txn, encode_row, give_back, plugin, send, take_ddl, take_marker,
-    user_prepared, write,
+    Context, PIECE_BYTES, Txn, encode_row, plugin, send, take_ddl, take_marker, user_prepared,
+    write,
 };
 use super::state::Prepared;
 use crate::pg::reorder_buffer as flags;

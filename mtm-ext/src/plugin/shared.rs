@@ -1,6 +1,7 @@
 //! What all ways of sending a transaction share: at its announcement, in parts before it, and to a peer
 //! that recovers.
 
+use super::memory::KEPT_BYTES;
 use super::state::Plugin;
 use super::{commit_marks, parts};
 use crate::pg::reorder_buffer as flags;
@@ -15,16 +16,6 @@ use pgrx::pg_sys;
 
 /// A piece is sent when it has this many bytes.
 pub(super) const PIECE_BYTES: usize = 64 * 1024;
-
-/// What a buffer keeps of its memory when a large value has left it.
-const KEPT_BYTES: usize = 1 << 20;
-
-/// Gives the memory back that a large value has needed; what is in the buffer stays.
-pub(super) fn give_back(buffer: &mut Vec<u8>) {
-    if buffer.capacity() > KEPT_BYTES {
-        buffer.shrink_to(KEPT_BYTES);
-    }
-}
 
 pub(crate) type Context = *mut pg_sys::LogicalDecodingContext;
 

@@ -6,8 +6,9 @@
 //! at the announcement which subtransactions count; what is rolled back before is dropped.
 
 use super::locks;
+use super::memory::{self, give_back};
 use super::shared::{
-    Context, PIECE_BYTES, Txn, encode_row, give_back, mark_commit, plugin, send, send_unavailable,
+    Context, PIECE_BYTES, Txn, encode_row, mark_commit, plugin, send, send_unavailable,
     take_marker, write,
 };
 use super::state::Plugin;
@@ -338,6 +339,7 @@ unsafe extern "C-unwind" fn stream_abort(ctx: Context, txn: Txn, _lsn: pg_sys::X
             drop_early(ctx, (*txn).xid.into_inner());
         }
     }
+    memory::trim();
 }
 
 /// A transaction that was committed: announced long ago, or never, because peers have no part in

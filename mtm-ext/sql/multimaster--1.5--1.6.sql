@@ -157,17 +157,17 @@ CREATE FUNCTION mtm.emit_message(transactional boolean, prefix text, message byt
 -- Plans that sessions keep still call the server's functions. Any change of a schema has them all made anew.
 UPDATE pg_namespace SET nspname = nspname WHERE nspname = 'mtm';
 
+-- pg_write_all_data may not change what a node has noted of other roles' sequences and tables.
+ALTER TABLE mtm.sequence_definitions ENABLE ROW LEVEL SECURITY;
+ALTER TABLE mtm.full_identities ENABLE ROW LEVEL SECURITY;
+CREATE POLICY readable ON mtm.sequence_definitions FOR SELECT USING (true);
+CREATE POLICY readable ON mtm.full_identities FOR SELECT USING (true);
+
 CREATE TABLE mtm.recovered_progress (origin pg_catalog.text NOT NULL, remote_lsn bigint NOT NULL);
 -- No key: nothing may keep a node from recovering. No policy: pg_write_all_data may advance no origin.
 ALTER TABLE mtm.recovered_progress REPLICA IDENTITY FULL, ENABLE ROW LEVEL SECURITY;
 COMMENT ON TABLE mtm.recovered_progress IS
     'how far transactions that were committed without this node have brought its subscriptions, until these go on';
-
--- Nor may it change what a node has noted of other roles' sequences and tables.
-ALTER TABLE mtm.sequence_definitions ENABLE ROW LEVEL SECURITY;
-ALTER TABLE mtm.full_identities ENABLE ROW LEVEL SECURITY;
-CREATE POLICY readable ON mtm.sequence_definitions FOR SELECT USING (true);
-CREATE POLICY readable ON mtm.full_identities FOR SELECT USING (true);
 
 -- ALTER DEFAULT PRIVILEGES is meant for what applications use. Who has got rights by it on what this transaction has
 -- made could read the nodes' passwords, or write on one node only. After 2^31 transactions a row's age is negative, too.

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 
 checks!("concurrent_definitions":
     expressions_stay_as_given,
+    predicates_that_are_always_true,
     another_function_is_refused,
 );
 
@@ -27,6 +28,18 @@ fn expressions_stay_as_given(a: &Arena) -> Result<()> {
         "4",
     )?;
     random::compare(a)?;
+    reset(a)
+}
+
+fn predicates_that_are_always_true(a: &Arena) -> Result<()> {
+    reset(a)?;
+    a.run(1, "CREATE TABLE sr.t (a int, b int); CREATE FUNCTION sr.f() RETURNS bool IMMUTABLE RETURN true")?;
+    for predicate in ["true", "1 = 1", "sr.f()", "b > 0 OR true"] {
+        a.run(2, &format!("CREATE INDEX CONCURRENTLY ON sr.t (a) WHERE {predicate}"))?;
+    }
+    random::compare(a)?;
+    a.run(3, "DROP FUNCTION sr.f CASCADE; ALTER TABLE sr.t DROP b")?;
+    a.expect("SELECT count(*) FROM pg_indexes WHERE schemaname = 'sr'", "2")?;
     reset(a)
 }
 

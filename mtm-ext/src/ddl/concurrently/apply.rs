@@ -142,9 +142,60 @@ unsafe fn create(stmt: *mut pg_sys::IndexStmt, text: &CStr) {
         });
         pg_sys::table_close(relation, pg_sys::NoLock as i32);
         pg_sys::CommandCounterIncrement();
+        keep_predicate(model, index, table);
 
         remove(twin, 0);
         changed_objects::defined_concurrently(index);
+    }
+}
+
+/// The server's copy of an index lacks a predicate that is always true, and does not depend on what that names.
+///
+/// # Safety
+/// This transaction has made both indexes, `copy` on `table`.
+unsafe fn keep_predicate(model: pg_sys::Oid, copy: pg_sys::Oid, table: pg_sys::Oid) {
+    use pg_sys::DependencyType::{DEPENDENCY_AUTO, DEPENDENCY_NORMAL};
+    let (cache, none) = (pg_sys::SysCacheIdentifier::INDEXRELID as i32, pg_sys::Datum::null());
+    let (lock, column) = (pg_sys::RowExclusiveLock as i32, pg_sys::Anum_pg_index_indpred as i16);
+    // SAFETY: the caller's promise; the rows are copies, and a predicate is the text of a tree.
+    unsafe {
+        let read = |index: pg_sys::Oid| {
+            let row = pg_sys::SearchSysCacheCopy(cache, index.into(), none, none, none);
+            let mut is_null = false;
+            let predicate = pg_sys::SysCacheGetAttr(cache, row, column, &raw mut is_null);
+            (row, (!is_null).then_some(predicate))
+        };
+        let ((_, Some(mut predicate)), (row, None)) = (read(model), read(copy)) else { return };
+        let catalog = pg_sys::table_open(pg_sys::IndexRelationId, lock);
+        let (mut column, mut is_null) = (i32::from(column), false);
+        let row = pg_sys::heap_modify_tuple_by_cols(
+            row,
+            (*catalog).rd_att,
+            1,
+            &raw mut column,
+            &raw mut predicate,
+            &raw mut is_null,
+        );
+        pg_sys::CatalogTupleUpdate(catalog, &raw mut (*row).t_self, row);
+        pg_sys::table_close(catalog, lock);
+        let index = address(copy);
+        pg_sys::recordDependencyOnSingleRelExpr(
+            &raw const index,
+            pg_sys::stringToNode(pg_sys::text_to_cstring(predicate.cast_mut_ptr())).cast(),
+            table,
+            DEPENDENCY_NORMAL,
+            DEPENDENCY_AUTO,
+            false,
+        );
+        pg_sys::CommandCounterIncrement();
+    }
+}
+
+const fn address(relation: pg_sys::Oid) -> pg_sys::ObjectAddress {
+    pg_sys::ObjectAddress {
+        classId: pg_sys::RelationRelationId,
+        objectId: relation,
+        objectSubId: 0,
     }
 }
 
@@ -265,11 +316,7 @@ unsafe fn drop(stmt: *const pg_sys::DropStmt, flags: Flags) -> bool {
 
 /// Deletes a relation on which nothing depends.
 unsafe fn remove(relation: pg_sys::Oid, flags: u32) {
-    let object = pg_sys::ObjectAddress {
-        classId: pg_sys::RelationRelationId,
-        objectId: relation,
-        objectSubId: 0,
-    };
+    let object = address(relation);
     let flags = (pg_sys::PERFORM_DELETION_INTERNAL | flags) as i32;
     // SAFETY: the relation exists and is open nowhere in this process.
     unsafe {

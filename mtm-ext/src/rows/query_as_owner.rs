@@ -329,7 +329,10 @@ pub(super) unsafe fn plan(question: Question<'_>, asker: User, options: u32) -> 
     };
     let plan = match values {
         Values::Ours => rights::acting_as(asker, prepare),
-        Values::OfColumns => keeping_settings(prepare),
+        Values::OfRole(role) if role != User::current().role().to_u32() => {
+            refuse("the table of this name has another owner now")
+        }
+        Values::OfColumns | Values::OfRole(_) => keeping_settings(prepare),
     };
     // SAFETY: the plan has just been prepared.
     unsafe {

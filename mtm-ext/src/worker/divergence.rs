@@ -104,7 +104,7 @@ fn differs(suspect: &Suspect) -> Option<(bool, NodeSet)> {
 
 /// Whether the suspect's own query computes the expression of an index.
 fn is_by_expression(suspect: &Suspect) -> bool {
-    suspect.values == Values::OfColumns
+    matches!(suspect.values, Values::OfRole(_))
 }
 
 /// What all nodes are asked.
@@ -235,22 +235,21 @@ pub fn duplicate(table: u32, detail: &str) -> Option<Suspicious> {
             let rows = client.select(UNIQUE_KEY, Some(1), &[table.as_str().into(), detail.into()]);
             let row = rows.ok()?.next()?;
             let text = |i: usize| row.get::<SqlText>(i).ok().flatten().map(String::from);
-            let has_expressions = row.get::<bool>(4).ok()??;
-            Some((text(1)?, text(2)?, text(3)?, has_expressions))
+            Some((text(1)?, text(2)?, text(3)?, row.get::<Oid>(4).ok()?))
         })
     });
-    let (table, key, columns, has_expressions) = found?;
+    let (table, key, columns, author) = found?;
     let (_, values) = values.split_once(columns.as_str())?;
     let condition = format!("{key} OPERATOR(pg_catalog.=) {}", literal(values));
     let query = rows::digest_of_row(&table, &condition);
     let columns = columns.trim_end_matches("=(").to_owned();
     // Columns are compared as text; an expression may have constants of any type.
-    let values = if has_expressions { Values::OfColumns } else { Values::Ours };
+    let values = author.map_or(Values::Ours, |role| Values::OfRole(role.to_u32()));
     Some(Suspicious { table, columns, query, values })
 }
 
 /// For the table and the detail of an error: the table's name, the key's value as the detail has
-/// it, what stands before the value, and whether it has expressions. An index on `(b)` is not the one on `(a)`
+/// it, what stands before the value, and its owner if it has expressions. An index on `(b)` is not the one on `(a)`
 /// whose value happens to say `(b)=(`: the first place counts. Not one that calls functions or operators of
 /// users, or has values of their types: the question is to run nothing of theirs. Nor one that computes with a value
 /// for whose type a user can make a cast, which the text would find when it is read again.
@@ -258,9 +257,8 @@ pub fn duplicate(table: u32, detail: &str) -> Option<Suspicious> {
 /// Another table may have the name by the time of the question. So expressions are computed only for the same owner, and
 /// none that selects a field: for a column of another type that would be the call of any function.
 const UNIQUE_KEY: &str = "SELECT i.indrelid::pg_catalog.regclass::text, \
-        pg_catalog.concat((SELECT pg_catalog.format('CURRENT_USER = %L AND ', pg_catalog.pg_get_userbyid(relowner)) \
-            FROM pg_catalog.pg_class WHERE oid = i.indrelid AND i.indexprs IS NOT NULL), k.value), k.columns, \
-        i.indexprs IS NOT NULL \
+        k.value, k.columns, \
+        (SELECT relowner FROM pg_catalog.pg_class WHERE oid = i.indrelid AND i.indexprs IS NOT NULL) \
     FROM pg_catalog.pg_index i CROSS JOIN LATERAL (\
         SELECT '(' || pg_catalog.string_agg(d.def, ', ' ORDER BY d.k) || ')=(' AS columns, \
             pg_catalog.string_agg(\

@@ -7,10 +7,13 @@ use super::failing::{admin, all_are_online, stays_out};
 use super::on_the_side::owner;
 use super::settings::Trio;
 use crate::cluster::Kind;
+use crate::process::{self, State};
 use crate::server::{DATABASE, Server};
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::time::Duration;
 
 checks!("owners":
@@ -29,6 +32,7 @@ checks!("owners":
     no_answer_is_falsified,
     made_up_duplicates,
     casts_that_are_newer_than_an_index,
+    expressions_are_not_read_for_a_namesake,
     no_connection_is_left_open,
     domains_of_gathered_rows,
     no_domain_is_passed_beside_gathered_rows,
@@ -516,6 +520,66 @@ fn casts_that_are_newer_than_an_index(a: &Arena) -> Result<()> {
     }
     a.run(1, "DROP TABLE own_tags, own_tag")?;
     ran_as_owner(&a.cluster.nodes, &since, &[])
+}
+
+/// Runs `work` while the process of node 3 that looks into suspected rows stands still, in its sleep.
+fn before_three_looks(a: &Arena, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    const HEALTH: &str = "FROM pg_stat_activity WHERE backend_type = 'mtm-health'";
+    let session = admin(a, 3)?;
+    let pid = Pid::from_raw(session.one(&format!("SELECT pid {HEALTH}"))?.parse()?);
+    let stopped = until("it stands in its sleep", WITHIN, || {
+        kill(pid, Signal::SIGSTOP)?;
+        if process::state(pid.as_raw()) != Some(State::Frozen) {
+            return Ok(None);
+        }
+        if session.one(&format!("SELECT count(*) {HEALTH} AND wait_event_type = 'Extension'"))?
+            == "1"
+        {
+            return Ok(Some(()));
+        }
+        kill(pid, Signal::SIGCONT)?;
+        Ok(None)
+    });
+    let done = stopped.and_then(|()| work());
+    kill(pid, Signal::SIGCONT)?;
+    done
+}
+
+/// A superuser's table has the name by the time of the question. A planner computes the key of his other table.
+fn expressions_are_not_read_for_a_namesake(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "own_swaps")?;
+    a.run(
+        1,
+        "CREATE SCHEMA own_a AUTHORIZATION own_swaps; CREATE SCHEMA own_b; CREATE TABLE own_b.t(id int, v int)",
+    )?;
+    session.run(
+        "CREATE FUNCTION f() RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN RAISE LOG 'own key: as %', current_user; RETURN 0; END $$;
+         CREATE TABLE p(id int) PARTITION BY HASH ((id + f()));
+         CREATE TABLE own_a.t(id int PRIMARY KEY, v int);
+         CREATE UNIQUE INDEX ON own_a.t((v + satisfies_hash_partition(('{p}'::regclass[])[1], 1, 0, 1)::int))",
+    )?;
+    admin(a, 3)?.run("INSERT INTO own_a.t VALUES (1, 1)")?;
+    let since = logs(&a.cluster.nodes)?;
+    before_three_looks(a, || {
+        for _ in 0..4 {
+            let refused = session.refused("INSERT INTO own_a.t VALUES (2, 1)")?;
+            ensure!(refused.state == "23505", "{refused}");
+        }
+        a.run(1, "ALTER SCHEMA own_a RENAME TO own_c; ALTER SCHEMA own_b RENAME TO own_a").map(drop)
+    })?;
+    let has_run = until("node 3 has asked", WITHIN, || {
+        let log = logged(&a.cluster.nodes, &since)?.remove(2);
+        let has_run = log.contains(&format!("own key: as {DATABASE}"));
+        Ok((has_run || log.contains("has another owner now")).then_some(has_run))
+    });
+    session.run("DROP SCHEMA own_c CASCADE; DROP TABLE p")?;
+    a.run(1, "DROP SCHEMA own_a CASCADE")?;
+    ensure!(!has_run?, "his function has run as a superuser");
+    Ok(())
 }
 
 /// The functions of the next table's owner could use it.

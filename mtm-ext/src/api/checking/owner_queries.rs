@@ -16,7 +16,8 @@ use pgrx::{PgSqlErrorCode, pg_sys};
 use std::ffi::CStr;
 
 /// What a message for `mtm.open_query()` begins with. Those with users' queries begin with their version, which
-/// is not 0. Next are a byte each for [`Answer`] and [`Values`], the table's name, a zero byte, and the query.
+/// is not 0. Next are a byte each for [`Answer`] and [`Values`], the table's name, a zero byte, and the query. A node that
+/// asks itself may put a role's OID before the name.
 const MARK: u8 = 0;
 
 /// How a query is answered.
@@ -47,9 +48,13 @@ pub fn message(answer: Answer, table: &str, query: &str, values: Values) -> Stri
         let encoding = "pg_catalog.getdatabaseencoding()";
         format!("pg_catalog.convert_to({}, {encoding})", literal(text))
     };
-    let values = u8::from(values == Values::OfColumns);
+    let values = match values {
+        Values::Ours => "00".to_owned(),
+        Values::OfColumns => "01".to_owned(),
+        Values::OfRole(role) => format!("02{role:08x}"),
+    };
     let parts = [
-        format!("pg_catalog.decode('{MARK:02x}{:02x}{values:02x}', 'hex')", answer as u8),
+        format!("pg_catalog.decode('{MARK:02x}{:02x}{values}', 'hex')", answer as u8),
         bytes(table),
         "pg_catalog.decode('00', 'hex')".to_owned(),
         bytes(query),
@@ -59,11 +64,19 @@ pub fn message(answer: Answer, table: &str, query: &str, values: Values) -> Stri
 
 /// Does what such a message says, on the node that is asked. `None` if it is none.
 pub fn run(message: &[u8]) -> Option<(Query, Vec<u8>)> {
-    let [MARK, answer, values, texts @ ..] = message else { return None };
+    let [MARK, answer, rest @ ..] = message else { return None };
+    let (values, texts) = match rest {
+        [0, texts @ ..] => (Values::Ours, texts),
+        [1, texts @ ..] => (Values::OfColumns, texts),
+        [2, rest @ ..] => {
+            let (role, texts) = rest.split_first_chunk()?;
+            (Values::OfRole(u32::from_be_bytes(*role)), texts)
+        }
+        _ => return None,
+    };
     let texts = [texts, &[0]].concat();
     let table = CStr::from_bytes_until_nul(&texts).ok()?;
     let query = CStr::from_bytes_with_nul(&texts[table.count_bytes() + 1..]).ok()?;
-    let values = if *values == 0 { Values::Ours } else { Values::OfColumns };
     let table = query_as_owner::find(table);
     // Who asks for the lock looks for himself what has become of the table.
     if query.to_bytes() != LOCK_ONLY.as_bytes() {

@@ -123,7 +123,7 @@ impl Question {
     }
 
     /// Keeps the names of these schemas: the owner of one could put operators of his own under it.
-    fn lock_schemas(&self) {
+    pub(super) fn lock_schemas(&self) {
         for schema in &self.schemas {
             let mode = pg_sys::AccessShareLock.cast_signed();
             // SAFETY: a lock of this transaction.

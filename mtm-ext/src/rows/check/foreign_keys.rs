@@ -356,6 +356,7 @@ pub(super) unsafe fn check_whole(constraint: &Constraint, plans: &mut Plans) {
             let owner = (*(*child).rd_rel).relowner;
             let is_one = all_belong_to(key.child, owner) && all_belong_to(key.parent, owner);
             let joint = || {
+                constraint.children.lock_schemas();
                 let check = || pg_sys::RI_Initial_Check(&mut trigger, child, parent);
                 let user = rights::User::current().past_policies();
                 crate::pg::sqlrun::without_constraint_exclusion(|| rights::acting_as(user, check))

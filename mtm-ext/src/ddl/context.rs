@@ -165,9 +165,14 @@ fn may_travel(setting: *mut pg_sys::config_generic) -> bool {
 unsafe fn is_of_lesser_role(setting: *const pg_sys::config_generic, than: pg_sys::Oid) -> bool {
     // SAFETY: the caller's promise; catalog look-ups inside a transaction.
     unsafe {
+        let may_set = |role| {
+            pg_sys::pg_parameter_aclcheck((*setting).name, role, pg_sys::ACL_SET as pg_sys::AclMode)
+                == pg_sys::AclResult::ACLCHECK_OK
+        };
+        let (setter, taker) = ((*setting).srole, lesser(pg_sys::GetSessionUserId(), than));
         placeholders::is_one(setting)
-            && pg_sys::superuser_arg(than)
-            && !pg_sys::superuser_arg((*setting).srole)
+            && !pg_sys::superuser_arg(setter)
+            && (pg_sys::superuser_arg(than) || may_set(taker) && !may_set(setter))
     }
 }
 

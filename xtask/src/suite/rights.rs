@@ -18,6 +18,7 @@ checks!("rights":
     remote_functions_as_their_caller,
     nothing_beside_remote_functions,
     settings_of_libraries,
+    no_definer_borrows_a_grant_on_a_setting,
     functions_of_indexes_stay_in_their_process,
     functions_that_would_end_a_process,
     operators_and_roles_of_the_databases_owner,
@@ -471,6 +472,24 @@ fn settings_of_libraries(a: &Arena) -> Result<()> {
         "SELECT string_agg(pg_get_expr(relpartbound, oid), ' ' ORDER BY relname) FROM pg_class WHERE relname IN ('r_set2', 'r_set3')",
         "FOR VALUES IN ('error-lent') FOR VALUES IN ('error-own')",
     )
+}
+
+/// Her function sets it in the session of a role who may.
+fn no_definer_borrows_a_grant_on_a_setting(a: &Arena) -> Result<()> {
+    const GRANT: &str = "SET ON PARAMETER plpgsql.variable_conflict";
+    super::on_the_side::owner(a, "ri_borrows")?.run(
+        "GRANT USAGE ON SCHEMA ri_borrows TO PUBLIC;
+         CREATE TABLE t(id int PRIMARY KEY); INSERT INTO t VALUES (1);
+         CREATE FUNCTION unset() RETURNS bool STABLE LANGUAGE plpgsql AS
+           $$ BEGIN ASSERT current_setting('plpgsql.variable_conflict') = 'error'; RETURN true; END $$;
+         CREATE FUNCTION sets() RETURNS void SECURITY DEFINER LANGUAGE sql AS
+           $$ SET plpgsql.variable_conflict = use_column; ALTER TABLE ri_borrows.t
+             ADD c bool DEFAULT ri_borrows.unset() $$",
+    )?;
+    a.run(1, &format!("CREATE ROLE ri_granted LOGIN; GRANT {GRANT} TO ri_granted"))?;
+    let called = session_of(a, 1, "ri_granted")?.run("SELECT ri_borrows.sets()");
+    a.run(1, &format!("REVOKE {GRANT} FROM ri_granted; DROP ROLE ri_granted"))?;
+    Ok(called.map(drop)?)
 }
 
 /// Who owns the database says where names lead there, and gives its sessions settings. Nodes' sessions do not

@@ -66,6 +66,10 @@ pub(crate) unsafe fn before(
         {
             Some(Captured::Skipped)
         }
+        // SAFETY: as above. Its bounds were not computed, and must not travel as expressions.
+        Scope::Everywhere if unsafe { super::partition_bounds::are_written(stmt) && does_nothing(stmt) } => {
+            Some(Captured::Skipped)
+        }
         // SAFETY: as above.
         Scope::Everywhere => match unsafe { local_statements::reach(stmt) } {
             Reach::Here => Some(Captured::Skipped),

@@ -289,6 +289,10 @@ unsafe fn drop_flags(stmt: *mut pg_sys::DropStmt) -> Flags {
 /// it goes with that object, and does nothing unless it is called.
 unsafe fn keep_here(stmt: *mut pg_sys::Node) -> Option<Captured> {
     // SAFETY: a utility statement.
+    if unsafe { super::if_exists::does_nothing(stmt) } {
+        return Some(Captured::Skipped);
+    }
+    // SAFETY: as above.
     let (what, tag) = unsafe { (command_tag(stmt), tag(stmt)) };
     if may_last(tag) {
         super::unannounced::refuse_lasting(what);

@@ -447,7 +447,7 @@ fn attempt_with(may_be_idle: bool, look: impl FnOnce() -> Running) -> Running {
 /// Whether an error is about the statement itself: not about rows, locks, resources or interrupts.
 fn is_about_statement(report: &ErrorReportWithLevel) -> bool {
     let class = bgworker::unpack(report.sql_error_code());
-    matches!(&class[..2], b"0A" | b"22" | b"2B" | b"34" | b"3D" | b"3F" | b"42")
+    matches!(&class[..2], b"0A" | b"22" | b"26" | b"2B" | b"34" | b"3D" | b"3F" | b"42")
 }
 
 #[pgrx::pg_guard]

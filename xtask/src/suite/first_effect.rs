@@ -11,6 +11,7 @@ use std::time::Duration;
 checks!("first_effect":
     announces_what_the_server_finds,
     nothing_travels_without_one,
+    no_bound_travels_as_an_expression,
     nothing_is_refused_without_one,
     event_triggers_come_before_it,
     what_was_not_announced,
@@ -112,6 +113,16 @@ fn nothing_travels_without_one(a: &Arena) -> Result<()> {
     )
 }
 
+/// A node that comes back would compute its own.
+fn no_bound_travels_as_an_expression(a: &Arena) -> Result<()> {
+    let case = [
+        "CREATE TABLE p (a date) PARTITION BY LIST (a); CREATE TABLE p1 (a int)",
+        "CREATE TABLE IF NOT EXISTS p1 PARTITION OF p FOR VALUES IN (clock_timestamp())",
+        "DROP TABLE p1",
+    ];
+    overtaken(a, "40001", &[case])
+}
+
 fn nothing_is_refused_without_one(a: &Arena) -> Result<()> {
     reset(a)?;
     let session = a.on(1)?;
@@ -122,6 +133,7 @@ fn nothing_is_refused_without_one(a: &Arena) -> Result<()> {
         ("(a, b) AS SELECT 1", "42601"),
         ("AS SELECT his FROM his", "42501"),
         ("(a no_such_type)", "42704"),
+        ("AS EXECUTE gone", "26000"),
     ] {
         session.run(&format!("CREATE TABLE IF NOT EXISTS sr.t {rest}")).context(rest)?;
         let error = session.refused(&format!("CREATE TABLE IF NOT EXISTS sr.u {rest}"))?;

@@ -71,34 +71,7 @@ pub(super) unsafe fn explained(
         return None;
     }
     let text = text();
-    Some((inner, from_create(&text).to_vec()))
-}
-
-/// The text of an EXPLAIN from the statement that it is about. Before that only comments can have any words.
-fn from_create(mut text: &[u8]) -> &[u8] {
-    let (whole, mut depth) = (text, 0);
-    loop {
-        text = match text {
-            [b'/', b'*', rest @ ..] => {
-                depth += 1;
-                rest
-            }
-            [b'*', b'/', rest @ ..] if depth > 0 => {
-                depth -= 1;
-                rest
-            }
-            [b'-', b'-', ..] if depth == 0 => {
-                &text[text.iter().position(|byte| b"\n\r".contains(byte)).unwrap_or(text.len())..]
-            }
-            _ if depth == 0
-                && text.get(..6).is_some_and(|word| word.eq_ignore_ascii_case(b"create")) =>
-            {
-                return text;
-            }
-            [_, rest @ ..] => rest,
-            [] => return whole,
-        };
-    }
+    Some((inner, crate::pg::parse::from_word(&text, b"create").unwrap_or(&text).to_vec()))
 }
 
 /// The utility statement that an EXPLAIN ANALYZE executes; null if it is a query.

@@ -224,3 +224,30 @@ pub(crate) unsafe fn with_text(
         Some((copy, text.cast_const()))
     }
 }
+
+/// A text from where `word` first stands outside of comments, in any case. No quotes may come before that.
+pub fn from_word<'a>(mut text: &'a [u8], word: &[u8]) -> Option<&'a [u8]> {
+    let mut depth = 0;
+    loop {
+        text = match text {
+            [b'/', b'*', rest @ ..] => {
+                depth += 1;
+                rest
+            }
+            [b'*', b'/', rest @ ..] if depth > 0 => {
+                depth -= 1;
+                rest
+            }
+            [b'-', b'-', ..] if depth == 0 => {
+                &text[text.iter().position(|byte| b"\n\r".contains(byte)).unwrap_or(text.len())..]
+            }
+            _ if depth == 0
+                && text.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word)) =>
+            {
+                return Some(text);
+            }
+            [_, rest @ ..] => rest,
+            [] => return None,
+        };
+    }
+}

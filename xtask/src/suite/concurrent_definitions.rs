@@ -18,14 +18,15 @@ fn expressions_stay_as_given(a: &Arena) -> Result<()> {
         "CREATE INDEX CONCURRENTLY ON sr.t (a) WHERE v IN ('new', 'open')",
         "CREATE INDEX CONCURRENTLY IF NOT EXISTS i ON sr.t (a) WHERE a BETWEEN 1 AND 5 AND t.v <> ''",
         "create /* ( */ unique index concurrently on only ( sr.t ) (lower(sr.t.v)) -- end",
-        "CREATE INDEX CONCURRENTLY ON ONLY ( /* of */ sr.t) (v)",
+        "CREATE INDEX CONCURRENTLY ON ONLY ( /* of */ sr.t) (v) WHERE v IN ('a', 'b')",
+        "CREATE INDEX CONCURRENTLY ON ONLY -- (\n sr.t (v) WHERE v IN ('a', 'b')",
     ] {
         a.run(2, statement)?;
     }
     a.same("SELECT indexdef FROM pg_indexes WHERE schemaname = 'sr' ORDER BY 1")?;
     a.expect(
         "SELECT count(*) FROM pg_index WHERE indrelid = 'sr.t'::regclass AND indisvalid",
-        "4",
+        "5",
     )?;
     random::compare(a)?;
     reset(a)

@@ -1,6 +1,6 @@
 //! The text by which peers define the index of a CREATE INDEX CONCURRENTLY.
 
-use crate::pg::parse::{bytes, c_text, parse_one, quoted, tag};
+use crate::pg::parse::{bytes, c_text, from_word, parse_one, quoted, tag};
 use crate::pg::{catalog, session, sqlrun};
 use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, NodeTag, Oid};
@@ -24,14 +24,9 @@ fn named(index: Oid, given: &[u8]) -> Option<Vec<u8>> {
         return Some(given.to_vec());
     }
     let (head, rest) = given.split_at_checked(usize::try_from(table.location).ok()?)?;
-    let last_line = head.trim_ascii_end().rsplit(|byte| *byte == b'\n').next()?;
-    // A comment would hide whether ONLY has parentheses.
-    if !table.inh && (last_line.ends_with(b"*/") || last_line.windows(2).any(|two| two == b"--")) {
-        return None;
-    }
+    // Before the table's name are only keywords, comments and the parenthesis of ONLY.
+    let on: &[u8] = if from_word(head, b"(").is_none() { b" ON " } else { b" ON ONLY (" };
     let unique: &[u8] = if stmt.unique { b"UNIQUE " } else { b"" };
-    let on: &[u8] =
-        if !table.inh && head.trim_ascii_end().ends_with(b"(") { b" ON ONLY (" } else { b" ON " };
     Some(
         [b"CREATE ", unique, b"INDEX CONCURRENTLY ", &quoted(&catalog::names(index).1), on, rest]
             .concat(),

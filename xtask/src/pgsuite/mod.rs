@@ -206,6 +206,10 @@ fn none(standstills: &[String]) -> Result<()> {
 fn few(found: &BTreeMap<String, Differences>) -> Result<()> {
     let count: usize = found.values().map(Differences::counted).sum();
     ensure!(count <= ALLOWED, "{count} changed lines, at most {ALLOWED} are allowed");
+    // However few its lines are: these tests do not race.
+    let mut lines = found.values().flat_map(|what| &what.0).flat_map(|hunk| &hunk.lines);
+    let refused = lines.find(|line| line.starts_with("+ERROR:  could not serialize"));
+    ensure!(refused.is_none(), "a statement was refused: {refused:?}");
     Ok(())
 }
 

@@ -771,6 +771,12 @@ fn without_guesses(a: &Arena) -> Result<()> {
         race("", "ALTER TABLE IF EXISTS t ADD b int", table),
         race("CREATE TABLE u (a int)", "GRANT SELECT ON ALL TABLES IN SCHEMA sr TO sr_one", table),
         race("CREATE TABLE t (a int)", "CREATE TABLE IF NOT EXISTS t (b int)", "DROP TABLE t"),
+        // Peers have an error of class 42: the name is ambiguous there.
+        race(
+            "CREATE FUNCTION f() RETURNS int RETURN 1",
+            "CREATE VIEW v AS SELECT f()",
+            "CREATE FUNCTION f(a int = 1) RETURNS int RETURN a",
+        ),
     ] {
         let what = || format!("{} || {}", race.open, race.meanwhile);
         let ended = run_after(a, TO_LOSE, &race, 1).with_context(what)?;

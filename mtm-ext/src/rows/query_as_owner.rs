@@ -342,6 +342,10 @@ pub(super) unsafe fn plan(question: Question<'_>, asker: User, options: u32) -> 
         if names_another(plan, table) {
             refuse("the table was renamed meanwhile");
         }
+        if calls_users_function(plan) {
+            let code = PgSqlErrorCode::ERRCODE_UNDEFINED_TABLE;
+            report::error(code, "the table of this name has other columns now", "", "Try again.");
+        }
         allow_access(plan);
         // Row security is settled: neither a superuser nor an owner who reads like this is kept from any row.
         // Otherwise the server would read the query again, for the other one of them.
@@ -366,6 +370,21 @@ pub(super) unsafe fn names_another(plan: pg_sys::SPIPlanPtr, table: Oid) -> bool
     let is_other = |one: &Oid| *one != table && one.to_u32() >= pg_sys::FirstNormalObjectId;
     // SAFETY: the caller's promise.
     unsafe { named(plan) }.iter().any(is_other)
+}
+
+/// Whether a question calls a function that is not the server's. None is written so. But one that was written for other
+/// columns gets the casts of their types' owners.
+///
+/// # Safety
+/// A plan that has just been prepared.
+unsafe fn calls_users_function(plan: pg_sys::SPIPlanPtr) -> bool {
+    // SAFETY: the caller's promise; the server notes what a query needs, except for what is built in.
+    unsafe {
+        elements::<pg_sys::CachedPlanSource>(pg_sys::SPI_plan_get_plan_sources(plan))
+            .into_iter()
+            .flat_map(|source| elements::<pg_sys::PlanInvalItem>((*source).invalItems))
+            .any(|item| (*item).cacheId == pg_sys::SysCacheIdentifier::PROCOID as c_int)
+    }
 }
 
 /// All relations that a query depends on, also views, of which its tree has nothing but their queries.

@@ -4,6 +4,7 @@
 use super::arena::{Arena, flat, is_retryable};
 use super::checks;
 use super::failing::{admin, all_are_online, stays_out};
+use super::no_more_rights::session_of;
 use super::on_the_side::owner;
 use super::settings::Trio;
 use crate::cluster::Kind;
@@ -32,7 +33,7 @@ checks!("owners":
     no_answer_is_falsified,
     made_up_duplicates,
     casts_that_are_newer_than_an_index,
-    expressions_are_not_read_for_a_namesake,
+    questions_are_not_read_for_a_namesake,
     no_connection_is_left_open,
     domains_of_gathered_rows,
     no_domain_is_passed_beside_gathered_rows,
@@ -545,41 +546,56 @@ fn before_three_looks(a: &Arena, work: impl FnOnce() -> Result<()>) -> Result<()
     done
 }
 
-/// A superuser's table has the name by the time of the question. A planner computes the key of his other table.
-fn expressions_are_not_read_for_a_namesake(a: &Arena) -> Result<()> {
-    if a.cluster.kind != Kind::Multimaster {
-        return Ok(());
-    }
-    let session = owner(a, "own_swaps")?;
-    a.run(
-        1,
-        "CREATE SCHEMA own_a AUTHORIZATION own_swaps; CREATE SCHEMA own_b; CREATE TABLE own_b.t(id int, v int)",
-    )?;
-    session.run(
-        "CREATE FUNCTION f() RETURNS int IMMUTABLE LANGUAGE plpgsql AS
-           $$ BEGIN RAISE LOG 'own key: as %', current_user; RETURN 0; END $$;
-         CREATE TABLE p(id int) PARTITION BY HASH ((id + f()));
-         CREATE TABLE own_a.t(id int PRIMARY KEY, v int);
-         CREATE UNIQUE INDEX ON own_a.t((v + satisfies_hash_partition(('{p}'::regclass[])[1], 1, 0, 1)::int))",
-    )?;
-    admin(a, 3)?.run("INSERT INTO own_a.t VALUES (1, 1)")?;
+/// Node 3 is made to differ in `own_a.t`, and refuses a statement for that. By the time of its question a superuser's table
+/// has the name: it must give up with these words, before a function logs that it runs as him.
+fn asks_a_namesake(a: &Arena, differs: &str, refused: &str, words: &str) -> Result<()> {
+    admin(a, 3)?.run(differs)?;
     let since = logs(&a.cluster.nodes)?;
     before_three_looks(a, || {
+        let session = session_of(a, 1, "own_swaps")?;
+        session.run("SET multimaster.statement_retries = 0")?;
         for _ in 0..4 {
-            let refused = session.refused("INSERT INTO own_a.t VALUES (2, 1)")?;
-            ensure!(refused.state == "23505", "{refused}");
+            session.refused(refused)?;
         }
         a.run(1, "ALTER SCHEMA own_a RENAME TO own_c; ALTER SCHEMA own_b RENAME TO own_a").map(drop)
     })?;
     let has_run = until("node 3 has asked", WITHIN, || {
-        let log = logged(&a.cluster.nodes, &since)?.remove(2);
-        let has_run = log.contains(&format!("own key: as {DATABASE}"));
-        Ok((has_run || log.contains("has another owner now")).then_some(has_run))
+        let log = logged(&a.cluster.nodes, &since)?.concat();
+        let has_run = log.contains(&format!("own namesake: as {DATABASE}"));
+        Ok((has_run || log.contains(words)).then_some(has_run))
     });
-    session.run("DROP SCHEMA own_c CASCADE; DROP TABLE p")?;
-    a.run(1, "DROP SCHEMA own_a CASCADE")?;
-    ensure!(!has_run?, "his function has run as a superuser");
+    a.run(1, "DROP SCHEMA own_a, own_c CASCADE")?;
+    ensure!(!has_run?, "{refused}: his function has run as a superuser");
     Ok(())
+}
+
+/// The parser would add his cast to a condition; the planner would compute the key of his other table.
+fn questions_are_not_read_for_a_namesake(a: &Arena) -> Result<()> {
+    const SCHEMAS: &str = "CREATE SCHEMA own_a AUTHORIZATION own_swaps; CREATE SCHEMA own_b;
+        CREATE TABLE own_b.t(id own_swaps.e PRIMARY KEY, v int); INSERT INTO own_b.t VALUES ('x')";
+    const HIS: &str = "CREATE TABLE own_a.t(id int PRIMARY KEY, v int)";
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "own_swaps")?;
+    session.run(
+        "CREATE TYPE e AS ENUM ('x');
+         CREATE FUNCTION f(e) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN RAISE LOG 'own namesake: as %', current_user; RETURN 0; END $$;
+         CREATE CAST (e AS int) WITH FUNCTION f AS IMPLICIT",
+    )?;
+    a.run(1, SCHEMAS)?;
+    session.run(&format!("{HIS}; INSERT INTO own_a.t VALUES (1)"))?;
+    asks_a_namesake(a, "DELETE FROM own_a.t", "UPDATE own_a.t SET v = 1", "has other columns now")?;
+
+    a.run(1, SCHEMAS)?;
+    session.run(&format!(
+        "{HIS}; CREATE TABLE p(id int) PARTITION BY HASH ((id + f('x')));
+         CREATE UNIQUE INDEX ON own_a.t((v + satisfies_hash_partition(('{{p}}'::regclass[])[1], 1, 0, 1)::int))"
+    ))?;
+    let insert = |id: i32| format!("INSERT INTO own_a.t VALUES ({id}, 1)");
+    asks_a_namesake(a, &insert(1), &insert(2), "has another owner now")?;
+    Ok(session.run("DROP TABLE p; DROP TYPE e CASCADE").map(drop)?)
 }
 
 /// The functions of the next table's owner could use it.

@@ -183,7 +183,7 @@ pub(crate) fn is_local(relation: pg_sys::Oid) -> bool {
 }
 
 /// Whether it is a table in which every node keeps its own rows: writing there alone concerns nobody.
-fn is_bookkeeping(relation: pg_sys::Oid) -> bool {
+pub(super) fn is_bookkeeping(relation: pg_sys::Oid) -> bool {
     // SAFETY: cache look-ups that return copies or NULL.
     let (schema, name) = unsafe {
         let schema = pg_sys::get_namespace_name(pg_sys::get_rel_namespace(relation));

@@ -74,6 +74,7 @@ mod message;
 mod nameless;
 mod object_access;
 pub mod own_schema;
+mod own_tables;
 mod owned_objects;
 mod partition_bounds;
 mod passwords;

@@ -103,6 +103,9 @@ extern "C-unwind" fn note(
         super::replay_timeout::prepared(object);
         return;
     }
+    if access == pg_sys::ObjectAccessType::OAT_POST_CREATE && class == pg_sys::TriggerRelationId {
+        super::own_tables::check_trigger(object);
+    }
     let changes = [
         pg_sys::ObjectAccessType::OAT_POST_CREATE,
         pg_sys::ObjectAccessType::OAT_POST_ALTER,

@@ -40,6 +40,7 @@ checks!("changed_names":
     rights_in_a_race,
     operators_of_keys_in_another_schema,
     notes_of_nodes_are_no_data,
+    notes_of_nodes_get_no_triggers,
     no_owner_makes_a_large_object_local,
     tables_that_are_dropped_on_one_node,
     relations_of_others_are_dropped,
@@ -603,6 +604,23 @@ fn notes_of_nodes_are_no_data(a: &Arena) -> Result<()> {
     let after = a.ask(1, &format!("SET ROLE pg_read_all_data; {counts}"))?;
     ensure!(after == before && !before.starts_with("0,"), "{before}, then {after}");
     a.run(1, "DROP TABLE cn_noted").map(drop)
+}
+
+/// A superuser's rights write them.
+fn notes_of_nodes_get_no_triggers(a: &Arena) -> Result<()> {
+    let session = owner(a, "cn_fires")?;
+    session
+        .run("CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")?;
+    for table in ["full_identities", "sequence_definitions", "recovered_progress"] {
+        a.run(1, &format!("GRANT ALL ON mtm.{table} TO cn_fires"))?;
+        let made = session
+            .run(&format!("CREATE TRIGGER t AFTER INSERT ON mtm.{table} EXECUTE FUNCTION f()"));
+        a.run(1, &format!("REVOKE ALL ON mtm.{table} FROM cn_fires"))?;
+        let is_refused =
+            made.as_ref().is_err_and(|error| error.to_string().contains("must be superuser"));
+        ensure!(is_refused, "{table}: {made:?}");
+    }
+    Ok(())
 }
 
 /// He could then write it on one node.

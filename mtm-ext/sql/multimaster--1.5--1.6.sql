@@ -158,9 +158,9 @@ CREATE FUNCTION mtm.emit_message(transactional boolean, prefix text, message byt
 UPDATE pg_namespace SET nspname = nspname WHERE nspname = 'mtm';
 
 -- pg_write_all_data may not change what a node has noted of other roles' sequences and tables.
--- Triggers that were made there by a grant would run as a superuser.
-ALTER TABLE mtm.sequence_definitions ENABLE ROW LEVEL SECURITY, DISABLE TRIGGER USER;
-ALTER TABLE mtm.full_identities ENABLE ROW LEVEL SECURITY, DISABLE TRIGGER USER;
+-- What was attached to them by a grant, also through a foreign key, would run as a superuser.
+ALTER TABLE mtm.sequence_definitions ENABLE ROW LEVEL SECURITY, DISABLE TRIGGER ALL;
+ALTER TABLE mtm.full_identities ENABLE ROW LEVEL SECURITY, DISABLE TRIGGER ALL;
 CREATE POLICY readable ON mtm.sequence_definitions FOR SELECT USING (true);
 CREATE POLICY readable ON mtm.full_identities FOR SELECT USING (true);
 

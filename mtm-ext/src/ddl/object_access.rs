@@ -103,8 +103,11 @@ extern "C-unwind" fn note(
         super::replay_timeout::prepared(object);
         return;
     }
-    if access == pg_sys::ObjectAccessType::OAT_POST_CREATE && class == pg_sys::TriggerRelationId {
-        super::own_tables::check_trigger(object);
+    if matches!(
+        access,
+        pg_sys::ObjectAccessType::OAT_POST_CREATE | pg_sys::ObjectAccessType::OAT_POST_ALTER
+    ) {
+        super::own_objects::check(class, object);
     }
     let changes = [
         pg_sys::ObjectAccessType::OAT_POST_CREATE,

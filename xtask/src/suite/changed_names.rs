@@ -41,6 +41,7 @@ checks!("changed_names":
     operators_of_keys_in_another_schema,
     notes_of_nodes_are_no_data,
     notes_of_nodes_get_no_triggers,
+    our_functions_get_no_overloads,
     no_owner_makes_a_large_object_local,
     tables_that_are_dropped_on_one_node,
     relations_of_others_are_dropped,
@@ -620,6 +621,29 @@ fn notes_of_nodes_get_no_triggers(a: &Arena) -> Result<()> {
             made.as_ref().is_err_and(|error| error.to_string().contains("must be superuser"));
         ensure!(is_refused, "{table}: {made:?}");
     }
+    Ok(())
+}
+
+/// The nodes' calls would find one that fits better.
+fn our_functions_get_no_overloads(a: &Arena) -> Result<()> {
+    let session = owner(a, "cn_overloads")?;
+    a.run(1, "GRANT CREATE ON SCHEMA mtm TO cn_overloads")?;
+    let mut passed = Vec::new();
+    for statement in [
+        "CREATE FUNCTION mtm.pause_commits(int, int) RETURNS int RETURN 1",
+        "CREATE FUNCTION f() RETURNS int RETURN 1; ALTER FUNCTION f SET SCHEMA mtm",
+        "CREATE DOMAIN mtm.note_added AS text",
+        "CREATE DOMAIN d AS text[]; ALTER DOMAIN d SET SCHEMA mtm",
+        "CREATE TABLE mtm.his (a int)",
+    ] {
+        match session.run(&format!("BEGIN; {statement}")) {
+            Ok(_) => passed.push(statement),
+            Err(error) => ensure!(error.state == "42501", "{error}"),
+        }
+        session.run("ROLLBACK")?;
+    }
+    a.run(1, "REVOKE CREATE ON SCHEMA mtm FROM cn_overloads")?;
+    ensure!(passed == ["CREATE TABLE mtm.his (a int)"], "{passed:?}");
     Ok(())
 }
 

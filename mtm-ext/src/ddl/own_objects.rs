@@ -1,0 +1,99 @@
+//! Ordinary roles attach nothing to the extension's own objects, whatever they were granted: with a superuser's rights
+//! the nodes write its tables, and call its functions by name.
+
+use super::{applying, local_tables};
+use crate::pg::{catalog, rights};
+use crate::report;
+use pgrx::PgSqlErrorCode;
+use pgrx::pg_sys::{self, Oid};
+
+/// An object was created or altered: an ERROR if that attaches it.
+pub(super) fn check(class: Oid, object: Oid) {
+    let (is_attached, what): (fn(Oid) -> bool, _) = match class {
+        pg_sys::TriggerRelationId => (is_on_our_table, "a trigger or foreign key on a table"),
+        pg_sys::ProcedureRelationId => (is_function_beside_ours, "a function into the schema"),
+        pg_sys::TypeRelationId => (is_type_beside_ours, "a type into the schema"),
+        _ => return,
+    };
+    if !applying::replays()
+        && !rights::is_superuser(rights::User::current().role())
+        && is_attached(object)
+    {
+        report::error(
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            format!("must be superuser to put {what} of multimaster"),
+            "The nodes would use it with the rights of a superuser.",
+            "",
+        );
+    }
+}
+
+fn is_on_our_table(trigger: Oid) -> bool {
+    // SAFETY: the catalog's own index and row.
+    unsafe {
+        holds(
+            pg_sys::TriggerRelationId,
+            2702,
+            trigger,
+            |row: *const pg_sys::FormData_pg_trigger| local_tables::is_bookkeeping((*row).tgrelid),
+        )
+    }
+}
+
+fn is_function_beside_ours(function: Oid) -> bool {
+    // SAFETY: the catalog's own index and row.
+    unsafe {
+        holds(
+            pg_sys::ProcedureRelationId,
+            2690,
+            function,
+            |row: *const pg_sys::FormData_pg_proc| is_our_schema((*row).pronamespace),
+        )
+    }
+}
+
+/// A call with one argument may be read as a cast to the type of that name, but never to that of a table.
+fn is_type_beside_ours(type_oid: Oid) -> bool {
+    // SAFETY: the catalog's own index and row.
+    unsafe {
+        holds(pg_sys::TypeRelationId, 2703, type_oid, |row: *const pg_sys::FormData_pg_type| {
+            (*row).typrelid == pg_sys::InvalidOid
+                && (*row).typelem == pg_sys::InvalidOid
+                && is_our_schema((*row).typnamespace)
+        })
+    }
+}
+
+/// Not while an ordinary role owns it: the update takes it back, and names what is in it.
+fn is_our_schema(schema: Oid) -> bool {
+    // SAFETY: look-ups inside a transaction; the catalog's own index and row.
+    unsafe {
+        schema == pg_sys::get_namespace_oid(c"mtm".as_ptr(), true)
+            && pg_sys::get_extension_oid(c"multimaster".as_ptr(), true) != pg_sys::InvalidOid
+            && holds(
+                pg_sys::NamespaceRelationId,
+                2685,
+                schema,
+                |row: *const pg_sys::FormData_pg_namespace| rights::is_superuser((*row).nspowner),
+            )
+    }
+}
+
+/// Whether this is true of an object's row, as the running command has left it.
+///
+/// # Safety
+/// Inside a transaction; `index` is the catalog's by OID, and its rows begin like `Row`.
+unsafe fn holds<Row>(
+    catalog: Oid,
+    index: u32,
+    object: Oid,
+    is_so: impl Fn(*const Row) -> bool,
+) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let snapshot = &raw mut pg_sys::SnapshotSelfData;
+        catalog::scan(catalog, Some(index.into()), [(1, object)], snapshot, |row| {
+            is_so(pg_sys::GETSTRUCT(row).cast())
+        })
+    }
+}

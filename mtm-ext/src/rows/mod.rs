@@ -44,6 +44,7 @@ mod target;
 mod truncate;
 mod type_modifiers;
 mod types;
+mod users_casts;
 
 pub use apply::Applier;
 pub use conflicts::Catalog;

@@ -328,11 +328,11 @@ pub(super) unsafe fn plan(question: Question<'_>, asker: User, options: u32) -> 
         pg_sys::SPI_prepare_cursor(query.as_ptr(), 0, none, options as c_int)
     };
     let plan = match values {
-        Values::Ours => rights::acting_as(asker, prepare),
-        Values::OfRole(role) if role != User::current().role().to_u32() => {
-            refuse("the table of this name has another owner now")
+        Values::Ours => rights::acting_as(asker.past_policies(), prepare),
+        Values::OfIndex(of) if of != [table, User::current().role()].map(Oid::to_u32) => {
+            refuse("the table of this name is another one now, or has another owner")
         }
-        Values::OfColumns | Values::OfRole(_) => keeping_settings(prepare),
+        Values::OfColumns | Values::OfIndex(_) => keeping_settings(prepare),
     };
     // SAFETY: the plan has just been prepared.
     unsafe {
@@ -342,7 +342,7 @@ pub(super) unsafe fn plan(question: Question<'_>, asker: User, options: u32) -> 
         if names_another(plan, table) {
             refuse("the table was renamed meanwhile");
         }
-        if calls_users_function(plan) {
+        if super::users_casts::are_in(plan) {
             let code = PgSqlErrorCode::ERRCODE_UNDEFINED_TABLE;
             report::error(code, "the table of this name has other columns now", "", "Try again.");
         }
@@ -370,21 +370,6 @@ pub(super) unsafe fn names_another(plan: pg_sys::SPIPlanPtr, table: Oid) -> bool
     let is_other = |one: &Oid| *one != table && one.to_u32() >= pg_sys::FirstNormalObjectId;
     // SAFETY: the caller's promise.
     unsafe { named(plan) }.iter().any(is_other)
-}
-
-/// Whether a question calls a function that is not the server's. None is written so. But one that was written for other
-/// columns gets the casts of their types' owners.
-///
-/// # Safety
-/// A plan that has just been prepared.
-unsafe fn calls_users_function(plan: pg_sys::SPIPlanPtr) -> bool {
-    // SAFETY: the caller's promise; the server notes what a query needs, except for what is built in.
-    unsafe {
-        elements::<pg_sys::CachedPlanSource>(pg_sys::SPI_plan_get_plan_sources(plan))
-            .into_iter()
-            .flat_map(|source| elements::<pg_sys::PlanInvalItem>((*source).invalItems))
-            .any(|item| (*item).cacheId == pg_sys::SysCacheIdentifier::PROCOID as c_int)
-    }
 }
 
 /// All relations that a query depends on, also views, of which its tree has nothing but their queries.

@@ -104,7 +104,7 @@ fn differs(suspect: &Suspect) -> Option<(bool, NodeSet)> {
 
 /// Whether the suspect's own query computes the expression of an index.
 fn is_by_expression(suspect: &Suspect) -> bool {
-    matches!(suspect.values, Values::OfRole(_))
+    matches!(suspect.values, Values::OfIndex(_))
 }
 
 /// What all nodes are asked.
@@ -227,11 +227,11 @@ fn prepared_here() -> BTreeSet<String> {
 /// The text is in whatever language the server speaks, so no word of it is looked at: the index is
 /// the one whose columns the detail names, as `(a, b)=(1, x)`, and the values go up to the last
 /// parenthesis.
-pub fn duplicate(table: u32, detail: &str) -> Option<Suspicious> {
+pub fn duplicate(oid: u32, detail: &str) -> Option<Suspicious> {
     let (values, _) = detail.rsplit_once(')')?;
     let found = sqlrun::in_transaction(|| {
         Spi::connect(|client| {
-            let table = table.to_string();
+            let table = oid.to_string();
             let rows = client.select(UNIQUE_KEY, Some(1), &[table.as_str().into(), detail.into()]);
             let row = rows.ok()?.next()?;
             let text = |i: usize| row.get::<SqlText>(i).ok().flatten().map(String::from);
@@ -244,7 +244,7 @@ pub fn duplicate(table: u32, detail: &str) -> Option<Suspicious> {
     let query = rows::digest_of_row(&table, &condition);
     let columns = columns.trim_end_matches("=(").to_owned();
     // Columns are compared as text; an expression may have constants of any type.
-    let values = author.map_or(Values::Ours, |role| Values::OfRole(role.to_u32()));
+    let values = author.map_or(Values::Ours, |role| Values::OfIndex([oid, role.to_u32()]));
     Some(Suspicious { table, columns, query, values })
 }
 
@@ -254,7 +254,7 @@ pub fn duplicate(table: u32, detail: &str) -> Option<Suspicious> {
 /// users, or has values of their types: the question is to run nothing of theirs. Nor one that computes with a value
 /// for whose type a user can make a cast, which the text would find when it is read again.
 ///
-/// Another table may have the name by the time of the question. So expressions are computed only for the same owner, and
+/// Another table may have the name by the time of the question. So expressions are computed only for the same one, and
 /// none that selects a field: for a column of another type that would be the call of any function.
 const UNIQUE_KEY: &str = "SELECT i.indrelid::pg_catalog.regclass::text, \
         k.value, k.columns, \

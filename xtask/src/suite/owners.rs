@@ -34,6 +34,7 @@ checks!("owners":
     made_up_duplicates,
     casts_that_are_newer_than_an_index,
     questions_are_not_read_for_a_namesake,
+    policies_are_no_part_of_a_question,
     no_connection_is_left_open,
     domains_of_gathered_rows,
     no_domain_is_passed_beside_gathered_rows,
@@ -582,11 +583,21 @@ fn questions_are_not_read_for_a_namesake(a: &Arena) -> Result<()> {
         "CREATE TYPE e AS ENUM ('x');
          CREATE FUNCTION f(e) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
            $$ BEGIN RAISE LOG 'own namesake: as %', current_user; RETURN 0; END $$;
-         CREATE CAST (e AS int) WITH FUNCTION f AS IMPLICIT",
+         CREATE FUNCTION g(e) RETURNS json RETURN to_json(f($1));
+         CREATE CAST (e AS int) WITH FUNCTION f AS IMPLICIT; CREATE CAST (e AS json) WITH FUNCTION g;
+         CREATE CAST (e AS jsonb) WITH FUNCTION to_jsonb AS IMPLICIT",
     )?;
-    a.run(1, SCHEMAS)?;
-    session.run(&format!("{HIS}; INSERT INTO own_a.t VALUES (1)"))?;
-    asks_a_namesake(a, "DELETE FROM own_a.t", "UPDATE own_a.t SET v = 1", "has other columns now")?;
+    for key in ["id int", "id jsonb"] {
+        a.run(1, SCHEMAS)?;
+        session
+            .run(&format!("{}; INSERT INTO own_a.t VALUES ('1')", HIS.replace("id int", key)))?;
+        asks_a_namesake(
+            a,
+            "DELETE FROM own_a.t",
+            "UPDATE own_a.t SET v = 1",
+            "has other columns now",
+        )?;
+    }
 
     a.run(1, SCHEMAS)?;
     session.run(&format!(
@@ -594,8 +605,21 @@ fn questions_are_not_read_for_a_namesake(a: &Arena) -> Result<()> {
          CREATE UNIQUE INDEX ON own_a.t((v + satisfies_hash_partition(('{{p}}'::regclass[])[1], 1, 0, 1)::int))"
     ))?;
     let insert = |id: i32| format!("INSERT INTO own_a.t VALUES ({id}, 1)");
-    asks_a_namesake(a, &insert(1), &insert(2), "has another owner now")?;
+    asks_a_namesake(a, &insert(1), &insert(2), "is another one now")?;
     Ok(session.run("DROP TABLE p; DROP TYPE e CASCADE").map(drop)?)
+}
+
+/// Not even of one that his own statement asks.
+fn policies_are_no_part_of_a_question(a: &Arena) -> Result<()> {
+    let session = owner(a, "own_forced")?;
+    session.run(
+        "CREATE FUNCTION ok(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN true; END';
+         CREATE TABLE allowed(id int); CREATE UNLOGGED TABLE u(id int PRIMARY KEY); INSERT INTO u VALUES (1);
+         ALTER TABLE u ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+         CREATE POLICY p ON u USING (ok(id) AND id IN (TABLE allowed))",
+    )?;
+    session.run("ALTER TABLE u SET LOGGED")?;
+    a.expect("TABLE own_forced.u", "1")
 }
 
 /// The functions of the next table's owner could use it.

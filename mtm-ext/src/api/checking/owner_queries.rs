@@ -17,7 +17,7 @@ use std::ffi::CStr;
 
 /// What a message for `mtm.open_query()` begins with. Those with users' queries begin with their version, which
 /// is not 0. Next are a byte each for [`Answer`] and [`Values`], the table's name, a zero byte, and the query. A node that
-/// asks itself may put a role's OID before the name.
+/// asks itself may put two OIDs before the name.
 const MARK: u8 = 0;
 
 /// How a query is answered.
@@ -51,7 +51,7 @@ pub fn message(answer: Answer, table: &str, query: &str, values: Values) -> Stri
     let values = match values {
         Values::Ours => "00".to_owned(),
         Values::OfColumns => "01".to_owned(),
-        Values::OfRole(role) => format!("02{role:08x}"),
+        Values::OfIndex([table, owner]) => format!("02{table:08x}{owner:08x}"),
     };
     let parts = [
         format!("pg_catalog.decode('{MARK:02x}{:02x}{values}', 'hex')", answer as u8),
@@ -69,8 +69,9 @@ pub fn run(message: &[u8]) -> Option<(Query, Vec<u8>)> {
         [0, texts @ ..] => (Values::Ours, texts),
         [1, texts @ ..] => (Values::OfColumns, texts),
         [2, rest @ ..] => {
-            let (role, texts) = rest.split_first_chunk()?;
-            (Values::OfRole(u32::from_be_bytes(*role)), texts)
+            let (table, rest) = rest.split_first_chunk()?;
+            let (owner, texts) = rest.split_first_chunk()?;
+            (Values::OfIndex([*table, *owner].map(u32::from_be_bytes)), texts)
         }
         _ => return None,
     };

@@ -117,6 +117,6 @@ pub enum Values {
     /// Those of columns. What reads them may be a user's, such as the check of a domain, so already that is
     /// done as the table's owner. It fails if he may not use the schema that it is in.
     OfColumns,
-    /// Expressions that the role with this OID on this node has written. They are not even read for another owner's table.
-    OfRole(u32),
+    /// Expressions of an index, with the OIDs of its table and its owner on this node. For others they are not even read.
+    OfIndex([u32; 2]),
 }

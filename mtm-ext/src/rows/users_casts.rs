@@ -1,5 +1,6 @@
 //! No question of ours casts a value of a user's type by a function. But one that was written for other columns is given
 //! such casts by the parser, and even a function of the server, as `to_jsonb()`, may go on to one of the type's owner.
+//! Nor is a whole row given to anything but `record_out()`: without such a column, `x.to_jsonb` is a call.
 
 use super::types;
 use crate::pg::compat::{expression_tree_walker, query_tree_walker};
@@ -7,7 +8,7 @@ use crate::pg::parse::{elements, tag};
 use core::ffi::c_void;
 use pgrx::pg_sys::{self, CoercionForm, NodeTag};
 
-/// Whether a plan has such a cast, or calls a user's function.
+/// Whether a plan has such a cast or row, or calls a user's function.
 ///
 /// # Safety
 /// A plan that has just been prepared.
@@ -35,6 +36,13 @@ unsafe extern "C-unwind" fn visit(node: *mut pg_sys::Node, none: *mut c_void) ->
             && match tag(node) {
                 NodeTag::T_Query => query_tree_walker(node.cast(), visit, none, 0),
                 NodeTag::T_FuncExpr if is_users_cast(node.cast()) => true,
+                NodeTag::T_FuncExpr
+                    if (*node.cast::<pg_sys::FuncExpr>()).funcid.to_u32()
+                        == pg_sys::F_RECORD_OUT =>
+                {
+                    false
+                }
+                NodeTag::T_Var => (*node.cast::<pg_sys::Var>()).varattno == 0,
                 _ => expression_tree_walker(node, visit, none),
             }
     }

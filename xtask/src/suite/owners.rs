@@ -587,7 +587,7 @@ fn questions_are_not_read_for_a_namesake(a: &Arena) -> Result<()> {
          CREATE CAST (e AS int) WITH FUNCTION f AS IMPLICIT; CREATE CAST (e AS json) WITH FUNCTION g;
          CREATE CAST (e AS jsonb) WITH FUNCTION to_jsonb AS IMPLICIT",
     )?;
-    for key in ["id int", "id jsonb"] {
+    for key in ["id int", "id jsonb", "to_jsonb jsonb"] {
         a.run(1, SCHEMAS)?;
         session
             .run(&format!("{}; INSERT INTO own_a.t VALUES ('1')", HIS.replace("id int", key)))?;

@@ -127,8 +127,8 @@ pub unsafe fn user_chooses(stmt: *const pg_sys::Node) {
 /// Whether the identity of a table is full because we made it so. Not by a query: a SERIALIZABLE transaction that reads the
 /// list would conflict with all others that make tables.
 fn is_ours(relid: pg_sys::Oid) -> bool {
-    let Some(list) = own_relation("full_identities") else { return false };
-    let index = own_relation("full_identities_pkey");
+    let Some(list) = catalog::own_table(b"full_identities") else { return false };
+    let index = catalog::find(b"mtm", b"full_identities_pkey");
     // SAFETY: inside a transaction; the list's first column is the table, and so is the index's. The snapshot is a
     // constant of the server.
     unsafe {
@@ -182,11 +182,7 @@ fn forget(relid: pg_sys::Oid) {
 
 /// Before version 1.1 of the extension there is no list, and no identity is taken back.
 fn has_list() -> bool {
-    own_relation("full_identities").is_some()
-}
-
-fn own_relation(name: &str) -> Option<pg_sys::Oid> {
-    catalog::find(b"mtm", name.as_bytes())
+    catalog::own_table(b"full_identities").is_some()
 }
 
 /// Inserts rows into the list or deletes some.

@@ -95,7 +95,7 @@ pub fn restore() {
 
 /// It is there since version 1.6 of the extension.
 fn table() -> Option<pg_sys::Oid> {
-    catalog::find(b"mtm", b"recovered_progress")
+    catalog::own_table(b"recovered_progress")
 }
 
 /// Returns the rows that the statement is about.

@@ -251,11 +251,7 @@ pub fn find(schema: &[u8], name: &[u8]) -> Option<Oid> {
 
 /// The extension's table of this name. Before the version that brings it, a user may have taken the name.
 pub fn own_table(name: &[u8]) -> Option<Oid> {
-    // SAFETY: catalog look-ups inside a transaction; 0 for what does not exist.
-    find(b"mtm", name).filter(|table| unsafe {
-        let of = pg_sys::getExtensionOfObject(pg_sys::RelationRelationId, *table);
-        of != pg_sys::InvalidOid && of == pg_sys::get_extension_oid(c"multimaster".as_ptr(), true)
-    })
+    find(b"mtm", name).filter(|table| super::rights::is_ours(pg_sys::RelationRelationId, *table))
 }
 
 /// The transaction that has written a row. The number in a frozen one may be another's by now.

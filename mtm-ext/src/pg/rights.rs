@@ -42,22 +42,40 @@ pub fn owner_of_database() -> Oid {
     }
 }
 
-/// The function of this name with arguments of these types; 0 if there is none.
+/// Whether an object belongs to this extension. Inside a transaction.
+pub fn is_ours(class: Oid, object: Oid) -> bool {
+    // SAFETY: catalog look-ups; 0 for what does not exist.
+    unsafe {
+        let of = pg_sys::getExtensionOfObject(class, object);
+        of != pg_sys::InvalidOid && of == pg_sys::get_extension_oid(c"multimaster".as_ptr(), true)
+    }
+}
+
+/// Our function of this name with arguments of these types; 0 if there is none. Before the version that brings it, a user
+/// may have taken the name.
 ///
 /// # Safety
 /// Inside a transaction.
 pub unsafe fn function(schema: Oid, name: &CStr, arguments: &[Oid]) -> Oid {
-    // SAFETY: the caller's promise; the keys of that cache.
+    const C_LANGUAGE: u32 = 13;
+    // SAFETY: the caller's promise; the keys and the row of that cache.
     unsafe {
         let arguments = pg_sys::buildoidvector(arguments.as_ptr(), arguments.len() as i32);
-        pg_sys::GetSysCacheOid(
-            pg_sys::SysCacheIdentifier::PROCNAMEARGSNSP as i32,
-            pg_sys::Anum_pg_proc_oid as i16,
-            pg_sys::Datum::from(name.as_ptr()),
-            pg_sys::Datum::from(arguments),
-            pg_sys::Datum::from(schema),
-            pg_sys::Datum::from(0),
-        )
+        let cache = pg_sys::SysCacheIdentifier::PROCNAMEARGSNSP as i32;
+        let row =
+            pg_sys::SearchSysCache3(cache, name.as_ptr().into(), arguments.into(), schema.into());
+        if row.is_null() {
+            return pg_sys::InvalidOid;
+        }
+        let form = pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_proc>();
+        // Only superusers make one in C, which spares the planner a scan.
+        let (found, is_in_c) = ((*form).oid, (*form).prolang.to_u32() == C_LANGUAGE);
+        pg_sys::ReleaseSysCache(row);
+        if is_in_c || is_ours(pg_sys::ProcedureRelationId, found) {
+            found
+        } else {
+            pg_sys::InvalidOid
+        }
     }
 }
 

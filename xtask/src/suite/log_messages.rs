@@ -115,6 +115,12 @@ fn plans_from_before_an_update(a: &Arena) -> Result<()> {
     cluster.unite()?;
     let (boss, user) = (cluster.session(1)?, cluster.session(1)?);
     boss.run("CREATE ROLE outbox")?;
+    // Under an older release he has taken a name that the update brings.
+    boss.run(
+        "BEGIN; CREATE FUNCTION mtm.notify(text, text) RETURNS void LANGUAGE plpgsql
+           AS $$ BEGIN RAISE 'runs as %', current_user; END $$;
+         ALTER FUNCTION mtm.notify OWNER TO outbox; SELECT pg_notify('a', 'b'); ROLLBACK",
+    )?;
     boss.run(&for_both("GRANT EXECUTE ON FUNCTION %s TO outbox"))?;
     user.run(
         "SET ROLE outbox; SET plan_cache_mode = force_generic_plan;

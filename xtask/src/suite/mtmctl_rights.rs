@@ -23,6 +23,7 @@ checks!("mtmctl_rights":
     a_view_is_filled_with_what_its_owner_trusts,
     a_move_uses_only_what_it_has_made,
     nothing_takes_the_place_of_what_moves,
+    no_extension_goes_to_a_superuser,
 );
 
 /// Tells the server's log when it has a superuser's rights, or can get them.
@@ -35,7 +36,7 @@ const WITNESS: &str = "CREATE FUNCTION public.witness() RETURNS bool IMMUTABLE L
        RETURN true;
      END $$";
 
-/// An ordinary server whose database belongs to an ordinary role.
+/// A server whose database belongs to an ordinary role.
 struct Owned {
     tool: PathBuf,
     server: Cluster,
@@ -43,8 +44,12 @@ struct Owned {
 
 impl Owned {
     fn new(a: &Arena, name: &str) -> Result<Self> {
+        Self::of_kind(a, name, Kind::Plain)
+    }
+
+    fn of_kind(a: &Arena, name: &str, kind: Kind) -> Result<Self> {
         let tool = stage_mtmctl(Profile::Dev, &a.cluster.dir.join("tree"))?;
-        let server = a.cluster.beside(name, Kind::Plain, 1, &[("wal_level", "logical")])?;
+        let server = a.cluster.beside(name, kind, 1, &[("wal_level", "logical")])?;
         server.session(1)?.run(&format!(
             "CREATE ROLE ctl_owner LOGIN; ALTER DATABASE {DATABASE} OWNER TO ctl_owner"
         ))?;
@@ -355,4 +360,17 @@ fn a_move_names_rights_that_stay(a: &Arena) -> Result<()> {
     let said = old.moves(&old, &["--check"], false, &words);
     old.server.destroy()?;
     said.map(drop)
+}
+
+/// Its functions with SECURITY DEFINER would be a superuser's, with the rights that he has granted on them.
+fn no_extension_goes_to_a_superuser(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let side = |name| Owned::of_kind(a, name, Kind::Multimaster);
+    let (old, new) = (side("ctl-ext-old")?, side("ctl-ext-new")?);
+    old.owner()?.run("CREATE EXTENSION referee")?;
+    old.moves(&new, &["--leave-behind"], false, &["extension referee of role ctl_owner"])?;
+    old.server.destroy()?;
+    new.server.destroy()
 }

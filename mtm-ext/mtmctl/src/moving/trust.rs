@@ -89,6 +89,12 @@ const POWERS: &str = "SELECT translate(format('role %I %s', r.rolname, power), E
 const HOLDERS: &str = "SELECT translate(format(' is a member of %I', rolname), E'\\n\\r', '  ') FROM pg_roles \
      WHERE oid IN (SELECT refobjid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass)";
 
+/// Extensions whose objects are an ordinary role's. A dump makes them anew as a superuser's, with what he has granted.
+const EXTENSIONS: &str = "SELECT translate(format('extension %I of role %I would belong to a superuser', \
+       e.extname, r.rolname), E'\\n\\r', '  ') \
+     FROM pg_extension AS e JOIN pg_roles AS r ON r.oid = e.extowner AND NOT r.rolsuper \
+     WHERE e.extname NOT IN (SELECT name FROM pg_available_extension_versions GROUP BY 1 HAVING bool_and(superuser))";
+
 /// Takes those schemas of the usual path in which nobody has an object who could not act as the owner of `:view`.
 pub(super) const PATH_OF_VIEW: &str = r#"SELECT set_config('search_path',
        concat(string_agg(quote_ident(n.nspname) || ', ', '' ORDER BY place), 'pg_temp'), false)
@@ -140,6 +146,7 @@ pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
         new.ask("SELECT lanname FROM pg_language WHERE NOT lanpltrusted", &[])?.concat();
     let raised = untrusted.iter().filter(|language| trusted.contains(language));
     found.extend(raised.map(|name| format!("language {name} is untrusted on the new side only")));
+    found.extend(old.ask(EXTENSIONS)?.concat());
     found.extend(new.ask(PRESENT, &[])?.concat());
     Ok(found)
 }

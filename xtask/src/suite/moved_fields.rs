@@ -68,10 +68,12 @@ fn between_two_applied_rows(a: &Arena) -> Result<()> {
     let writes = "SET multimaster.row_locks = off; INSERT INTO mf_rows VALUES (1, '{()}');
          INSERT INTO mf_stop VALUES (1); INSERT INTO mf_rows VALUES (2, '{()}')";
     let ended = during(a, 1, writes, move || {
+        // The receiver waits there first, for a moment; then a worker begins anew, and would know the field.
         comes_true(
             a,
             2,
-            "SELECT count(*) > 0 FROM pg_locks WHERE relation = 'mf_stop'::regclass AND NOT granted",
+            "SELECT count(*) > 0 FROM pg_locks JOIN pg_stat_activity USING (pid)
+             WHERE relation = 'mf_stop'::regclass AND NOT granted AND backend_type ~ 'dynworker'",
         )?;
         Ok(two.run("ALTER TYPE mf_late.empty ADD ATTRIBUTE a mf_late.d; COMMIT").map(drop)?)
     })?;

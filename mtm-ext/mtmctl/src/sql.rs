@@ -1,12 +1,16 @@
 //! SQL on nodes, through psql: passwords, services and TLS work as everywhere.
 
 use anyhow::{Context, Result, bail};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::LazyLock;
 
-/// Between two columns: no connection string has it.
-const COLUMN: &str = "\u{1f}";
+/// Stands between two columns, and behind an answer. Values have what users choose, so it is one that they cannot guess.
+/// A row ends with a zero byte, which no value has.
+static MARK: LazyLock<String> =
+    LazyLock::new(|| format!("<{:016x}>", RandomState::new().hash_one(())));
 
 /// A server, as a client reaches it.
 #[derive(Debug, Clone)]
@@ -138,9 +142,7 @@ impl Node {
         if !output.status.success() {
             bail!("{}", said(&String::from_utf8_lossy(&output.stderr)));
         }
-        let text = String::from_utf8_lossy(&output.stdout);
-        let row = |line: &str| line.split(COLUMN).map(str::to_owned).collect();
-        Ok(text.lines().map(row).collect())
+        Ok(rows(&String::from_utf8_lossy(&output.stdout)))
     }
 
     /// [`Self::ask`] for statements that have passwords in them.
@@ -158,7 +160,7 @@ impl Node {
     /// A psql that reads statements and writes rows of columns. Every session begins here.
     fn run(&self) -> Result<Child> {
         let mut command = Command::new(&self.psql);
-        command.args(["-X", "-q", "-A", "-t", "-w", "-F", COLUMN, "-v", "ON_ERROR_STOP=1"]);
+        command.args(["-X", "-q", "-A", "-t", "-w", "-0", "-v", "ON_ERROR_STOP=1"]);
         self.connect(&mut command);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut psql = command
@@ -166,8 +168,10 @@ impl Node {
             .with_context(|| format!("could not run \"{}\"", self.psql.display()))?;
         let input = psql.stdin.as_mut().context("psql has no input")?;
         let looks = if self.needs_extension { REQUIRE_EXTENSION } else { "" };
+        // The mark is not on the command line, which others can read.
+        let first = format!("\\pset fieldsep '{}'\n{SETTINGS}{}{looks}", *MARK, self.enters());
         // If it has ended already, it says why when it is asked.
-        let _ = input.write_all(format!("{SETTINGS}{}{looks}", self.enters()).as_bytes());
+        let _ = input.write_all(first.as_bytes());
         Ok(psql)
     }
 
@@ -198,6 +202,12 @@ impl Node {
     }
 }
 
+/// What psql has written, as rows of columns.
+fn rows(answer: &str) -> Vec<Vec<String>> {
+    let columns = |row: &str| row.split(MARK.as_str()).map(str::to_owned).collect();
+    answer.split_terminator('\0').map(columns).collect()
+}
+
 /// A database as PostgreSQL's programs are told of it. They take a bare name with `=` for a connection string.
 pub(crate) fn dbname(name: &str) -> String {
     format!("dbname='{}'", name.replace('\\', "\\\\").replace('\'', "\\'"))
@@ -220,15 +230,14 @@ impl Drop for Session {
 impl Session {
     /// Runs a statement. After an error the session is of no use any more.
     pub(crate) fn ask(&mut self, sql: &str) -> Result<Vec<Vec<String>>> {
-        // No value has a line of this kind.
-        let end = "\u{4}";
+        // Without its last character, so that no column can be taken for it.
+        let end = format!("{}\n", MARK.trim_end_matches('>'));
         let input = self.psql.stdin.as_mut().context("psql has no input")?;
         // If it has ended already, it has said why.
-        let _ = input.write_all(format!("{sql};\n\\echo {end}\n").as_bytes());
-        let mut rows = Vec::new();
+        let _ = input.write_all(format!("{sql};\n\\echo {end}").as_bytes());
+        let mut answer = String::new();
         loop {
-            let mut line = String::new();
-            if self.output.read_line(&mut line)? == 0 {
+            if self.output.read_line(&mut answer)? == 0 {
                 let mut why = String::new();
                 self.psql
                     .stderr
@@ -237,11 +246,9 @@ impl Session {
                     .transpose()?;
                 bail!("{}", said(&why));
             }
-            let line = line.trim_end_matches('\n');
-            if line == end {
-                return Ok(rows);
+            if let Some(answer) = answer.strip_suffix(&end) {
+                return Ok(rows(answer));
             }
-            rows.push(line.split(COLUMN).map(str::to_owned).collect());
         }
     }
 }

@@ -24,6 +24,7 @@ checks!("mtmctl_rights":
     a_move_uses_only_what_it_has_made,
     nothing_takes_the_place_of_what_moves,
     no_extension_goes_to_a_superuser,
+    no_name_is_taken_for_an_answer,
 );
 
 /// Tells the server's log when it has a superuser's rights, or can get them.
@@ -371,6 +372,24 @@ fn no_extension_goes_to_a_superuser(a: &Arena) -> Result<()> {
     let (old, new) = (side("ctl-ext-old")?, side("ctl-ext-new")?);
     old.owner()?.run("CREATE EXTENSION referee")?;
     old.moves(&new, &["--leave-behind"], false, &["extension referee of role ctl_owner"])?;
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// Whatever characters a name has, it is one value.
+fn no_name_is_taken_for_an_answer(a: &Arena) -> Result<()> {
+    if !crate::host::is_usual() {
+        return Ok(());
+    }
+    crate::packages::ensure_for_languages()?;
+    let (old, new) = (Owned::new(a, "ctl-name-old")?, Owned::new(a, "ctl-name-new")?);
+    old.owner()?.run(
+        r"CREATE EXTENSION pltcl; DO $$ BEGIN EXECUTE format('ALTER LANGUAGE pltcl RENAME TO %I',
+            E'x\n\x04\n\x04\n' || encode('CREATE ROLE ctl_mark', 'hex') || E'\n\x04'); END $$",
+    )?;
+    old.moves(&new, &[], true, &["follows"])?;
+    let ran = new.server.session(1)?.one("SELECT to_regrole('ctl_mark') IS NOT NULL")?;
+    ensure!(ran == "f", "a part of a name was executed");
     old.server.destroy()?;
     new.server.destroy()
 }

@@ -25,6 +25,7 @@ checks!("mtmctl_rights":
     nothing_takes_the_place_of_what_moves,
     no_extension_goes_to_a_superuser,
     no_name_is_taken_for_an_answer,
+    no_grant_goes_to_a_namesake,
 );
 
 /// Tells the server's log when it has a superuser's rights, or can get them.
@@ -390,6 +391,20 @@ fn no_name_is_taken_for_an_answer(a: &Arena) -> Result<()> {
     old.moves(&new, &[], true, &["follows"])?;
     let ran = new.server.session(1)?.one("SELECT to_regrole('ctl_mark') IS NOT NULL")?;
     ensure!(ran == "f", "a part of a name was executed");
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// Of an extension's member a dump has nothing but its grants.
+fn no_grant_goes_to_a_namesake(a: &Arena) -> Result<()> {
+    let (old, new) = (Owned::new(a, "ctl-grant-old")?, Owned::new(a, "ctl-grant-new")?);
+    let make = "CREATE FUNCTION ctl_admin() RETURNS int RETURN 1; REVOKE ALL ON FUNCTION ctl_admin FROM PUBLIC";
+    new.server.session(1)?.run(make)?;
+    old.owner()?.run(&format!(
+        "{make}; CREATE EXTENSION hstore; ALTER EXTENSION hstore ADD FUNCTION ctl_admin;
+         GRANT EXECUTE ON FUNCTION ctl_admin TO PUBLIC"
+    ))?;
+    old.moves(&new, &[], false, &["rights on function public.ctl_admin()", "--trust-owners"])?;
     old.server.destroy()?;
     new.server.destroy()
 }

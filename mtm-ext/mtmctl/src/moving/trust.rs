@@ -95,6 +95,21 @@ const EXTENSIONS: &str = "SELECT translate(format('extension %I of role %I would
      FROM pg_extension AS e JOIN pg_roles AS r ON r.oid = e.extowner AND NOT r.rolsuper \
      WHERE e.extname NOT IN (SELECT name FROM pg_available_extension_versions GROUP BY 1 HAVING bool_and(superuser))";
 
+/// Ordinary roles' members of extensions with rights. A dump does not make them, and grants on whatever has their name.
+const MEMBERS: &str = "SELECT DISTINCT translate(format('rights on %s %s, which role %I has in extension %I, \
+       would be granted on its namesake', o.type, o.identity, r.rolname, e.extname), E'\\n\\r', '  ') \
+     FROM (SELECT tableoid, oid, proowner, proacl FROM pg_proc \
+       UNION ALL SELECT tableoid, oid, relowner, relacl FROM pg_class \
+       UNION ALL SELECT c.tableoid, c.oid, relowner, attacl FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid \
+       UNION ALL SELECT tableoid, oid, typowner, typacl FROM pg_type \
+       UNION ALL SELECT tableoid, oid, nspowner, nspacl FROM pg_namespace \
+       UNION ALL SELECT tableoid, oid, lanowner, lanacl FROM pg_language \
+       UNION ALL SELECT tableoid, oid, srvowner, srvacl FROM pg_foreign_server) AS made(class, object, owner, rights) \
+     JOIN pg_roles AS r ON r.oid = owner AND NOT r.rolsuper \
+     JOIN pg_depend AS d ON (d.classid, d.objid, d.deptype) = (class, object, 'e') \
+     JOIN pg_extension AS e ON e.oid = d.refobjid CROSS JOIN pg_identify_object(class, object, 0) AS o \
+     WHERE rights IS NOT NULL ORDER BY 1";
+
 /// Takes those schemas of the usual path in which nobody has an object who could not act as the owner of `:view`.
 pub(super) const PATH_OF_VIEW: &str = r#"SELECT set_config('search_path',
        concat(string_agg(quote_ident(n.nspname) || ', ', '' ORDER BY place), 'pg_temp'), false)
@@ -147,6 +162,7 @@ pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
     let raised = untrusted.iter().filter(|language| trusted.contains(language));
     found.extend(raised.map(|name| format!("language {name} is untrusted on the new side only")));
     found.extend(old.ask(EXTENSIONS)?.concat());
+    found.extend(old.ask(MEMBERS)?.concat());
     found.extend(new.ask(PRESENT, &[])?.concat());
     Ok(found)
 }

@@ -17,6 +17,7 @@ mod subscriptions;
 pub fn init() {
     crate::transaction::foreign_data::init();
     crate::locks::for_update::init();
+    crate::locks::row_wait::copied_rows::init();
     crate::transaction::statement_hooks::init();
 }
 

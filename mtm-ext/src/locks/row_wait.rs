@@ -6,6 +6,9 @@
 //! Rows that are about to be inserted are looked after in [`new_rows`], and new values of others in [`changed_values`].
 
 mod changed_values;
+mod check_options;
+pub mod copied_rows;
+mod index_hash;
 mod new_rows;
 mod optimistic;
 mod unique_values;
@@ -13,7 +16,7 @@ mod unique_values;
 use super::for_update;
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::catalog::key_index;
-use crate::pg::parse::{elements, oids};
+use crate::pg::parse::oids;
 use crate::pg::{compat, shmem};
 use core::cell::RefCell;
 use core::ffi::{CStr, c_int, c_void};
@@ -31,8 +34,8 @@ enum Taker {
     Changes(*mut pg_sys::ModifyTableState),
     Inserts(*mut pg_sys::ModifyTableState),
     Locks(*mut pg_sys::LockRowsState),
-    /// A MERGE that locks none of them.
-    Reads,
+    /// A MERGE, which decides later whether it changes them.
+    Merges,
 }
 
 /// How a column's values are hashed: by which function, and under which collation.
@@ -66,6 +69,12 @@ struct Watched {
     updated: Vec<changed_values::Updated>,
     /// What a MERGE does with the rows.
     actions: Vec<changed_values::Action>,
+    /// Where the row comes from that is being inserted.
+    inserting: new_rows::Source,
+    /// The table whose row is being updated. A new version in another one has moved there.
+    changing: *mut pg_sys::ResultRelInfo,
+    /// How many new rows had no value to ask for.
+    unasked: u32,
     /// Nobody is asked for further rows.
     enough: bool,
     /// Nor for further unique values.
@@ -122,9 +131,7 @@ unsafe extern "C-unwind" fn visit(node: *mut pg_sys::PlanState, inserts: *mut c_
                         inserts.push(state);
                     }
                     CmdType::CMD_MERGE => {
-                        let taker =
-                            if may_change(state) { Taker::Changes(state) } else { Taker::Reads };
-                        if watch_plan((*node).lefttree, taker) {
+                        if watch_plan((*node).lefttree, Taker::Merges) {
                             changed_values::watch_merge((*node).lefttree, state);
                         }
                     }
@@ -135,23 +142,6 @@ unsafe extern "C-unwind" fn visit(node: *mut pg_sys::PlanState, inserts: *mut c_
             _ => {}
         }
         compat::walk_plan_state(node, visit, inserts)
-    }
-}
-
-/// Whether a MERGE changes what it finds: who may only read rows must not lock them. Policies say that for each row.
-///
-/// # Safety
-/// As [`visit`].
-unsafe fn may_change(state: *mut pg_sys::ModifyTableState) -> bool {
-    // SAFETY: the plan of this state has a list of actions for each table, and the table is open.
-    unsafe {
-        let plan = (*state).ps.plan.cast::<pg_sys::ModifyTable>();
-        let changes = |action: *mut pg_sys::MergeAction| {
-            matches!((*action).commandType, CmdType::CMD_UPDATE | CmdType::CMD_DELETE)
-        };
-        let lists = elements::<pg_sys::List>((*plan).mergeActionLists);
-        lists.into_iter().flat_map(|list| elements(list)).any(changes)
-            && !(*(*(*(*state).rootResultRelInfo).ri_RelationDesc).rd_rel).relrowsecurity
     }
 }
 
@@ -188,6 +178,9 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
                 targets: Vec::new(),
                 updated: Vec::new(),
                 actions: Vec::new(),
+                inserting: new_rows::Source::Insert,
+                changing: core::ptr::null_mut(),
+                unasked: 0,
                 enough: false,
                 enough_values: false,
                 query: None,
@@ -238,7 +231,10 @@ unsafe extern "C-unwind" fn lock_rows(
     plan: *mut pg_sys::PlanState,
     slot: *mut pg_sys::TupleTableSlot,
 ) -> bool {
-    let taker = with_watched(plan, |watched| (!watched.enough).then_some(watched.taker));
+    let taker = with_watched(plan, |watched| {
+        watched.changing = core::ptr::null_mut();
+        (!watched.enough).then_some(watched.taker)
+    });
     let Some(taker) = taker.flatten() else { return true };
     // SAFETY: a row of this plan, for whoever takes it.
     unsafe {
@@ -249,11 +245,11 @@ unsafe extern "C-unwind" fn lock_rows(
                 true
             }
             Taker::Inserts(state) => {
-                new_rows::lock(plan, state, slot, new_rows::Source::Insert);
+                new_rows::expect(state, slot, new_rows::Source::Insert);
                 true
             }
             Taker::Locks(state) => lock_marked(plan, state, slot),
-            Taker::Reads => true,
+            Taker::Merges => true,
         }
     }
 }
@@ -294,14 +290,11 @@ unsafe fn lock_changed(
         let updates = (*state).operation == CmdType::CMD_UPDATE;
         let change = updates.then(|| changed_values::change_at(plan, state, target, slot, place));
         let change = change.flatten();
-        let strength = || {
-            let no_key = LockTupleMode::LockTupleNoKeyExclusive;
-            let sets_no_key =
-                updates && pg_sys::ExecUpdateLockMode((*state).ps.state, target) == no_key;
-            match sets_no_key || change.is_some_and(|change| change.keeps_keys()) {
-                true => Strength::NoKeyUpdate,
-                false => Strength::Update,
-            }
+        let strength = || match updates && sets_no_key(state, target)
+            || change.is_some_and(|change| change.keeps_keys())
+        {
+            true => Strength::NoKeyUpdate,
+            false => Strength::Update,
         };
         let query = with_watched(plan, |watched| watched.query.take()).flatten();
         let policy = match query {
@@ -315,10 +308,52 @@ unsafe fn lock_changed(
         if lock_at(plan, info.ri_RelationDesc, place, strength, policy) == Got::Enough {
             with_watched(plan, |watched| watched.enough = true);
         }
+        if updates {
+            changed_values::expect(state, target);
+        }
         if let Some(change) = change {
-            change.lock(plan, state);
+            change.finish(state);
         }
     }
+}
+
+/// A MERGE updates or deletes this row: its conditions and the policies say so.
+///
+/// # Safety
+/// The plan below `state` is watched, and has read the row from this table.
+unsafe fn lock_merged(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+    row: *mut pg_sys::TupleTableSlot,
+    updates: bool,
+) {
+    // SAFETY: the caller's promise; the slot knows the row's place.
+    unsafe {
+        let (plan, place) = ((*state).ps.lefttree, pg_sys::Datum::from(&raw mut (*row).tts_tid));
+        let strength = || match updates && sets_no_key(state, info) {
+            true => Strength::NoKeyUpdate,
+            false => Strength::Update,
+        };
+        if lock_at(plan, (*info).ri_RelationDesc, place, strength, Policy::Wait) == Got::Enough {
+            with_watched(plan, |watched| watched.enough = true);
+        }
+        if updates {
+            changed_values::expect(state, info);
+        }
+    }
+}
+
+/// Whether a statement sets no column that foreign keys can refer to.
+///
+/// # Safety
+/// `state` runs, and the table is one of its own.
+unsafe fn sets_no_key(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+) -> bool {
+    // SAFETY: the caller's promise.
+    let mode = unsafe { pg_sys::ExecUpdateLockMode((*state).ps.state, info) };
+    mode == LockTupleMode::LockTupleNoKeyExclusive
 }
 
 /// # Safety

@@ -1,4 +1,4 @@
-//! Rows that move to another partition, and unique values that UPDATE and MERGE give: who meets them on another node
+//! Rows that move to another partition, and unique values that no INSERT names: who meets them on another node
 //! waits, and is told what one server says. Each check passes there, too (`--plain`).
 
 use super::arena::{Arena, flat};
@@ -13,6 +13,17 @@ checks!("value_waits":
     many_rows_move_in_one_merge,
     nothing_is_computed_twice,
     values_that_stay_ask_nobody,
+    values_that_triggers_give,
+    upsert_by_a_value_that_a_trigger_gives,
+    values_of_upserts_and_generated_columns,
+    values_of_one_partitions_index,
+    values_from_the_newest_version,
+    merge_waits_for_what_it_changes_only,
+    an_upsert_has_all_generated_columns,
+    rows_of_an_unlogged_partition,
+    a_key_that_a_trigger_changes,
+    values_leave_places_for_an_upserts_rows,
+    values_of_copy,
 );
 
 /// The second statement waits for the first one's COMMIT; how it ends.
@@ -24,6 +35,23 @@ fn after(a: &Arena, first: &str, second: &str) -> Result<String> {
     let outcome = while_waits(a, 2, &two, second, || Ok(one.run("COMMIT").map(drop)?))?;
     two.run("ROLLBACK")?;
     Ok(outcome.map_or_else(|error| error.state, |rows| flat(&rows)))
+}
+
+/// Each second statement waits for the first one, and finds its value taken.
+fn are_duplicates(a: &Arena, pairs: &[(&str, &str)]) -> Result<()> {
+    for (first, second) in pairs {
+        let got = after(a, first, second)?;
+        ensure!(got == "23505", "{second} after {first}: {got}");
+    }
+    Ok(())
+}
+
+/// The second statement ends while the first one's transaction is open.
+fn passes(a: &Arena, first: &str, second: &str) -> Result<()> {
+    let one = a.on(1)?;
+    one.run(&format!("BEGIN; {first}"))?;
+    a.on(2)?.run(&format!("SET lock_timeout = '10s'; {second}"))?;
+    Ok(one.run("COMMIT").map(drop)?)
 }
 
 /// The partitions have their columns in different orders.
@@ -155,4 +183,188 @@ fn many_rows_move_in_one_merge(a: &Arena) -> Result<()> {
          WHEN MATCHED THEN UPDATE SET id = id + 100, t = repeat('x', i * 50)",
     )?;
     a.expect("SELECT count(*) FROM vw_to WHERE t = repeat('x', (id - 100) * 50)", "20")
+}
+
+/// A trigger makes the slug of the title, whatever a statement says.
+fn with_slugs(a: &Arena, name: &str) -> Result<()> {
+    a.run(
+        1,
+        &format!(
+            "CREATE TABLE {name}(id serial PRIMARY KEY, title text, slug text, n int DEFAULT 0);
+             CREATE UNIQUE INDEX ON {name} (slug) WHERE title <> '';
+             CREATE FUNCTION {name}() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.slug := lower(NEW.title); RETURN NEW; END';
+             CREATE TRIGGER slug BEFORE INSERT OR UPDATE ON {name} FOR EACH ROW EXECUTE FUNCTION {name}();
+             INSERT INTO {name}(title) SELECT generate_series(1, 100)"
+        ),
+    )?;
+    Ok(())
+}
+
+fn values_that_triggers_give(a: &Arena) -> Result<()> {
+    with_slugs(a, "vw_slug")?;
+    let insert = |title: &str| format!("INSERT INTO vw_slug(title) VALUES ('{title}')");
+    let merge = "MERGE INTO vw_slug USING (VALUES ('2')) s(old) ON title = old WHEN MATCHED THEN UPDATE SET title = 'C'";
+    are_duplicates(
+        a,
+        &[
+            (&insert("a"), &insert("A")),
+            ("UPDATE vw_slug SET title = 'B' WHERE title = '1'", &insert("b")),
+            (&insert("c"), merge),
+            // Values that stay do not use up the 128 places.
+            (&format!("UPDATE vw_slug SET n = 1; {}", insert("d")), &insert("D")),
+        ],
+    )?;
+    passes(a, "INSERT INTO vw_slug(title, slug) VALUES ('e', 'f')", &insert("f"))
+}
+
+fn upsert_by_a_value_that_a_trigger_gives(a: &Arena) -> Result<()> {
+    with_slugs(a, "vw_tags")?;
+    let upsert = |title: &str| {
+        format!(
+            "INSERT INTO vw_tags(title) VALUES ('{title}')
+             ON CONFLICT (slug) WHERE title <> '' DO UPDATE SET n = vw_tags.n + 1 RETURNING n"
+        )
+    };
+    // For a new row, and for one that is there.
+    for expected in ["1", "2"] {
+        let got = after(a, &upsert("a"), &upsert("A"))?;
+        ensure!(got == expected, "{got} instead of {expected}");
+    }
+    Ok(())
+}
+
+fn values_of_upserts_and_generated_columns(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE vw_made(id int PRIMARY KEY, n int, size int GENERATED ALWAYS AS (abs(n)) STORED UNIQUE);
+         INSERT INTO vw_made SELECT g, g FROM generate_series(1, 9) g",
+    )?;
+    let upsert = |id: u32, n: i32| {
+        format!("INSERT INTO vw_made VALUES ({id}) ON CONFLICT (id) DO UPDATE SET n = {n}")
+    };
+    let merge = "MERGE INTO vw_made USING (VALUES (30)) s(new) ON id = new WHEN NOT MATCHED THEN INSERT VALUES (new, -13)";
+    are_duplicates(
+        a,
+        &[
+            ("UPDATE vw_made SET n = 11 WHERE id = 1", "UPDATE vw_made SET n = -11 WHERE id = 2"),
+            (&upsert(2, 12), &upsert(3, -12)),
+            (&upsert(3, 13), merge),
+        ],
+    )
+}
+
+fn values_of_one_partitions_index(a: &Arena) -> Result<()> {
+    partitioned(a, "vw_own", "")?;
+    a.run(1, "CREATE UNIQUE INDEX ON vw_own_high (v)")?;
+    are_duplicates(
+        a,
+        &[("INSERT INTO vw_own VALUES (101, 1)", "INSERT INTO vw_own VALUES (102, 1)")],
+    )
+}
+
+/// Who has waited for a row computes its values anew.
+fn values_from_the_newest_version(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE vw_anew(id int PRIMARY KEY, n int UNIQUE); INSERT INTO vw_anew VALUES (1, 1)",
+    )?;
+    let (one, two, three) = (a.on(1)?, a.on(2)?, a.on(3)?);
+    let update = "BEGIN; UPDATE vw_anew SET n = n + 1";
+    one.run(update)?;
+    while_waits(a, 2, &two, update, || Ok(one.run("COMMIT").map(drop)?))??;
+    let insert = "BEGIN; INSERT INTO vw_anew VALUES (2, 3)";
+    let outcome = while_waits(a, 3, &three, insert, || Ok(two.run("COMMIT").map(drop)?))?;
+    ensure!(outcome.as_ref().is_err_and(|error| error.state == "23505"), "{outcome:?}");
+    Ok(())
+}
+
+fn merge_waits_for_what_it_changes_only(a: &Arena) -> Result<()> {
+    super::row_waits::table(a, "vw_some")?;
+    a.run(1, "CREATE TABLE vw_some_child(id int REFERENCES vw_some)")?;
+    let merge = "MERGE INTO vw_some USING generate_series(1, 2) i ON id = i WHEN MATCHED AND id = 1 THEN UPDATE SET v = v + 1";
+    passes(
+        a,
+        merge,
+        "UPDATE vw_some SET v = 1 WHERE id = 2; INSERT INTO vw_some_child VALUES (1)",
+    )?;
+    a.run(
+        1,
+        "CREATE ROLE vw_tenant; GRANT ALL ON vw_some TO vw_tenant;
+         ALTER TABLE vw_some ENABLE ROW LEVEL SECURITY; CREATE POLICY few ON vw_some USING (id < 5)",
+    )?;
+    let merge = format!("SET LOCAL ROLE vw_tenant; {merge}; SELECT v FROM vw_some WHERE id = 1");
+    let got = after(a, &merge, &merge)?;
+    ensure!(got == "3", "{got}");
+    Ok(())
+}
+
+/// Also those of a partition that its update would leave alone.
+fn an_upsert_has_all_generated_columns(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE vw_twice(id int PRIMARY KEY, n int, twice int GENERATED ALWAYS AS (2 * id) STORED) PARTITION BY RANGE (id);
+         CREATE TABLE vw_twice_all PARTITION OF vw_twice DEFAULT",
+    )?;
+    a.run(1, "INSERT INTO vw_twice VALUES (1) ON CONFLICT (id) DO UPDATE SET n = 1")?;
+    a.expect("SELECT twice FROM vw_twice", "2")?;
+    a.run(
+        1,
+        "MERGE INTO vw_twice USING generate_series(1, 2) i ON id = i
+         WHEN MATCHED THEN UPDATE SET n = 2 WHEN NOT MATCHED THEN INSERT VALUES (i)",
+    )?;
+    a.expect("SELECT twice FROM vw_twice ORDER BY id", "2;4")
+}
+
+/// They use up no places, and replace no row of the partition to which they move.
+fn rows_of_an_unlogged_partition(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE vw_mixed(id int PRIMARY KEY) PARTITION BY RANGE (id);
+         CREATE TABLE vw_logged PARTITION OF vw_mixed FOR VALUES FROM (0) TO (100);
+         CREATE UNLOGGED TABLE vw_unlogged PARTITION OF vw_mixed DEFAULT;
+         CREATE FUNCTION vw_same() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+         CREATE TRIGGER each BEFORE UPDATE ON vw_mixed FOR EACH ROW EXECUTE FUNCTION vw_same();
+         CREATE TRIGGER once AFTER UPDATE ON vw_mixed REFERENCING NEW TABLE n EXECUTE FUNCTION vw_same();
+         INSERT INTO vw_mixed VALUES (1), (102), (103); UPDATE vw_mixed SET id = id % 100",
+    )?;
+    let many = "INSERT INTO vw_mixed SELECT generate_series(300, 99, -1)";
+    are_duplicates(a, &[(many, "INSERT INTO vw_mixed VALUES (99)")])?;
+    a.expect("SELECT id FROM vw_logged ORDER BY id", "1;2;3;99")
+}
+
+fn a_key_that_a_trigger_changes(a: &Arena) -> Result<()> {
+    with_slugs(a, "vw_page")?;
+    a.run(1, "ALTER TABLE vw_page ADD UNIQUE (slug); CREATE TABLE vw_link(slug text REFERENCES vw_page(slug))")?;
+    let got = after(
+        a,
+        "INSERT INTO vw_link VALUES ('1')",
+        "UPDATE vw_page SET title = 'a' WHERE title = '1'",
+    )?;
+    ensure!(got == "23503", "{got}");
+    Ok(())
+}
+
+fn values_leave_places_for_an_upserts_rows(a: &Arena) -> Result<()> {
+    let insert = "INSERT INTO vw_places SELECT g, g FROM generate_series(1, 150) g";
+    a.run(1, &format!("CREATE TABLE vw_places(id int PRIMARY KEY, n int UNIQUE); {insert}"))?;
+    let upsert = format!("{insert} ON CONFLICT (id) DO UPDATE SET n = -excluded.n");
+    let got = after(a, &upsert, "SELECT n FROM vw_places WHERE id = 150 FOR UPDATE")?;
+    ensure!(got == "-150", "{got}");
+    Ok(())
+}
+
+fn values_of_copy(a: &Arena) -> Result<()> {
+    partitioned(a, "vw_copied", ", PRIMARY KEY (id)")?;
+    with_slugs(a, "vw_titles")?;
+    let copy = |into: &str, numbers: &str| format!("COPY {into} FROM PROGRAM 'seq {numbers}'");
+    are_duplicates(
+        a,
+        &[
+            (&copy("vw_copied(id)", "98 102"), "INSERT INTO vw_copied VALUES (101)"),
+            ("INSERT INTO vw_copied VALUES (20)", &copy("vw_copied_low(id)", "10 30")),
+            // The values of its sequence do not use up the 128 places.
+            (&copy("vw_titles(title)", "201 300"), &copy("vw_titles(title)", "300 400")),
+        ],
+    )?;
+    passes(a, &copy("vw_titles(title)", "1001 2000"), &copy("vw_titles(title)", "2001 3000"))
 }

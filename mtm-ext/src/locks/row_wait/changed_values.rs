@@ -1,14 +1,15 @@
 //! Values of unique indexes that an UPDATE or a MERGE gives to rows: they are asked for as those of an INSERT.
 //!
-//! Nothing of a statement is computed twice for that. The plan of an UPDATE has the new values. A MERGE computes
-//! them itself, by one projection for each of its actions: these hand their rows over.
+//! A row that moves has to be expected in its new partition. Nothing of a statement is computed twice to find that: the
+//! plan of an UPDATE has the new values, and the projections of a MERGE's actions hand their rows over.
 
 use super::new_rows::{self, Source};
-use super::{compat, hidden, with_watched};
+use super::{Policy, Strength, check_options, compat, hidden, lock_at, with_watched};
 use crate::locks::for_update;
 use crate::pg::parse::elements;
 use core::ffi::c_int;
-use pgrx::pg_sys::{self, CmdType};
+use pgrx::pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY as KEY;
+use pgrx::pg_sys::{self, CmdType, WCOKind};
 
 type Evaluate = unsafe extern "C-unwind" fn(
     *mut pg_sys::ExprState,
@@ -42,34 +43,162 @@ unsafe fn sets_unique(
     state: *mut pg_sys::ModifyTableState,
     info: *mut pg_sys::ResultRelInfo,
 ) -> bool {
-    // SAFETY: the caller's promise; there are so many indexes. Their expressions call the table 1.
+    // SAFETY: the caller's promise; there are so many indexes.
     unsafe {
         let estate = (*state).ps.state;
         new_rows::open_indexes(state, info);
         let set = pg_sys::ExecGetAllUpdatedCols(info, estate);
         (0..(*info).ri_NumIndices as usize).any(|at| {
-            let Some(index) = (*(*info).ri_IndexRelationInfo.add(at)).as_ref() else {
-                return false;
-            };
-            if !index.ii_Unique {
-                return false;
-            }
-            let numbers = &index.ii_IndexAttrNumbers[..index.ii_NumIndexKeyAttrs as usize];
-            let is_set = |number: &i16| {
-                let member = c_int::from(*number) - pg_sys::FirstLowInvalidHeapAttributeNumber;
-                pg_sys::bms_is_member(member, set)
-            };
-            let reads_set = |list: *mut pg_sys::List| {
-                let mut read = core::ptr::null_mut();
-                !list.is_null() && {
-                    pg_sys::pull_varattnos(list.cast(), 1, &raw mut read);
-                    pg_sys::bms_overlap(read, set)
+            let index = (*(*info).ri_IndexRelationInfo.add(at)).as_ref();
+            index.is_some_and(|index| {
+                index.ii_Unique && {
+                    let read = read_by(index);
+                    pg_sys::bms_overlap(read, set) || pg_sys::bms_is_member(member(0), read)
                 }
-            };
-            numbers.iter().any(is_set)
-                || reads_set(index.ii_Expressions)
-                || reads_set(index.ii_Predicate)
+            })
         })
+    }
+}
+
+/// What stands for a column in the server's sets; 0 is the whole row.
+fn member(number: i16) -> c_int {
+    c_int::from(number) - pg_sys::FirstLowInvalidHeapAttributeNumber
+}
+
+/// The columns on which the values of an index depend.
+///
+/// # Safety
+/// The index is open.
+pub(super) unsafe fn read_by(index: &pg_sys::IndexInfo) -> *mut pg_sys::Bitmapset {
+    let numbers = &index.ii_IndexAttrNumbers[..index.ii_NumIndexKeyAttrs as usize];
+    let mut read = core::ptr::null_mut();
+    // SAFETY: the caller's promise. Its expressions call the table 1.
+    unsafe {
+        for number in numbers.iter().filter(|number| **number != 0) {
+            read = pg_sys::bms_add_member(read, member(*number));
+        }
+        for list in [index.ii_Expressions, index.ii_Predicate] {
+            if !list.is_null() {
+                pg_sys::pull_varattnos(list.cast(), 1, &raw mut read);
+            }
+        }
+    }
+    read
+}
+
+/// Whether two rows have identical values in these columns.
+///
+/// # Safety
+/// They are rows of one open table.
+pub(super) unsafe fn are_same(
+    columns: *const pg_sys::Bitmapset,
+    rows: [*mut pg_sys::TupleTableSlot; 2],
+) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe {
+        rows.into_iter().for_each(|row| pg_sys::slot_getallattrs(row));
+        let stays = |column: &pg_sys::FormData_pg_attribute| {
+            !pg_sys::bms_is_member(member(column.attnum), columns)
+                || match rows.map(|row| hidden(row, column.attnum.into())) {
+                    [Some(old), Some(new)] => crate::rows::are_identical(column, [old, new]),
+                    [old, new] => old.is_none() && new.is_none(),
+                }
+        };
+        !pg_sys::bms_is_member(member(0), columns)
+            && compat::attributes((*rows[0]).tts_tupleDescriptor).iter().all(stays)
+    }
+}
+
+/// Whether triggers may change what an update stores.
+///
+/// # Safety
+/// The table is open.
+unsafe fn has_before_triggers(info: *mut pg_sys::ResultRelInfo) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { (*info).ri_TrigDesc.as_ref().is_some_and(|all| all.trig_update_before_row) }
+}
+
+/// Has the new values of a row asked for when they are stored, if it can get any.
+///
+/// # Safety
+/// The plan below `state` is watched, and `state` may be about to update a row of this table.
+pub(super) unsafe fn expect(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let plan = (*state).ps.lefttree;
+        with_watched(plan, |watched| watched.changing = info);
+        if has_before_triggers(info) || slots(plan, state, info).is_some() {
+            check_options::add(state, info, WCOKind::WCO_RLS_UPDATE_CHECK);
+        }
+    }
+}
+
+/// Asks for what the new version of a row has that the old one has not.
+///
+/// # Safety
+/// The plan below `state` is watched, and `state` checks that version for this table.
+pub(super) unsafe fn lock(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+    new: *mut pg_sys::TupleTableSlot,
+) {
+    // SAFETY: the caller's promise; the old row's slot knows its place. The set goes with the memory of this row.
+    unsafe {
+        let Some(old) = replaced_row(state, info) else { return };
+        let relation = (*info).ri_RelationDesc;
+        // What foreign keys refer to may have been changed by a trigger, and not by the statement.
+        if has_before_triggers(info)
+            && !are_same(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new])
+        {
+            let place = pg_sys::Datum::from(&raw mut (*old).tts_tid);
+            lock_at((*state).ps.lefttree, relation, place, || Strength::Update, Policy::Wait);
+        }
+        new_rows::lock(state, info, new, Source::Replaces(old));
+    }
+}
+
+/// The row whose new version is about to be stored; `None` if somebody else has replaced it meanwhile.
+///
+/// # Safety
+/// `state` checks that version for this table.
+unsafe fn replaced_row(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+) -> Option<*mut pg_sys::TupleTableSlot> {
+    // SAFETY: the caller's promise. For ON CONFLICT and for triggers the server has locked the newest version, and keeps
+    // it in these slots; otherwise it has the one that it has read.
+    unsafe {
+        if (*state).operation == CmdType::CMD_INSERT {
+            Some((*(*info).ri_onConflict).oc_Existing)
+        } else if has_before_triggers(info) {
+            Some((*info).ri_TrigOldSlot)
+        } else {
+            Some((*info).ri_oldTupleSlot).filter(|old| is_newest(info, *old))
+        }
+    }
+}
+
+/// Whether nobody has replaced or deleted a row. Otherwise the server makes another new one, or none, and nothing
+/// may fail for this one.
+///
+/// # Safety
+/// The slot has a row of the open table.
+unsafe fn is_newest(info: *mut pg_sys::ResultRelInfo, row: *mut pg_sys::TupleTableSlot) -> bool {
+    let mut dirty = pg_sys::SnapshotData {
+        snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY,
+        ..Default::default()
+    };
+    // SAFETY: the caller's promise.
+    unsafe {
+        let (table, mut place) = ((*info).ri_RelationDesc, (*row).tts_tid);
+        let slot = pg_sys::table_slot_create(table, core::ptr::null_mut());
+        let is_there =
+            pg_sys::table_tuple_fetch_row_version(table, &raw mut place, &raw mut dirty, slot);
+        pg_sys::ExecDropSingleTupleTableSlot(slot);
+        is_there && dirty.xmax == pg_sys::InvalidTransactionId
     }
 }
 
@@ -161,79 +290,43 @@ impl Change {
     /// # Safety
     /// It has just been made.
     pub(super) unsafe fn keeps_keys(self) -> bool {
-        use pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY as KEY;
         // SAFETY: the caller's promise: both slots have all columns of the open table.
         unsafe {
-            if (*self.info).ri_TrigDesc.as_ref().is_some_and(|all| all.trig_update_before_row) {
+            if has_before_triggers(self.info) {
                 return false;
             }
             let relation = (*self.info).ri_RelationDesc;
             let keys = pg_sys::RelationGetIndexAttrBitmap(relation, KEY);
-            let stays = |column: &pg_sys::FormData_pg_attribute| {
-                let number = c_int::from(column.attnum);
-                if !pg_sys::bms_is_member(number - pg_sys::FirstLowInvalidHeapAttributeNumber, keys)
-                {
-                    return true;
-                }
-                match (hidden(self.old, number), hidden(self.new, number)) {
-                    _ if column.attgenerated != 0 => false,
-                    (Some(old), Some(new)) => crate::rows::are_identical(column, [old, new]),
-                    (old, new) => old.is_none() && new.is_none(),
-                }
+            let is_computed_later = |column: &pg_sys::FormData_pg_attribute| {
+                column.attgenerated != 0 && pg_sys::bms_is_member(member(column.attnum), keys)
             };
-            let keeps = compat::attributes((*self.old).tts_tupleDescriptor).iter().all(stays);
+            let columns = compat::attributes((*self.old).tts_tupleDescriptor);
+            let keeps =
+                !columns.iter().any(is_computed_later) && are_same(keys, [self.old, self.new]);
             pg_sys::bms_free(keys);
             keeps
         }
     }
 
-    /// Whether nobody has replaced or deleted the old row. Otherwise the server makes another new one, or none, and nothing
-    /// may fail for this one.
+    /// Looks where the row goes, and empties the slots, so that they keep no page.
     ///
     /// # Safety
-    /// As [`Self::lock`].
-    unsafe fn is_newest(self) -> bool {
-        let mut dirty = pg_sys::SnapshotData {
-            snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY,
-            ..Default::default()
-        };
-        // SAFETY: the caller's promise: the slot has a row of the open table.
-        unsafe {
-            let (table, mut place) = ((*self.info).ri_RelationDesc, (*self.old).tts_tid);
-            let slot = pg_sys::table_slot_create(table, core::ptr::null_mut());
-            let is_there =
-                pg_sys::table_tuple_fetch_row_version(table, &raw mut place, &raw mut dirty, slot);
-            pg_sys::ExecDropSingleTupleTableSlot(slot);
-            is_there && dirty.xmax == pg_sys::InvalidTransactionId
-        }
-    }
-
-    /// Asks for the new values, and empties the slots, so that they keep no page.
-    ///
-    /// # Safety
-    /// With the plan and the state for which it has just been made.
-    pub(super) unsafe fn lock(
-        self,
-        plan: *mut pg_sys::PlanState,
-        state: *mut pg_sys::ModifyTableState,
-    ) {
+    /// With the state for which it has just been made.
+    pub(super) unsafe fn finish(self, state: *mut pg_sys::ModifyTableState) {
         // SAFETY: the caller's promise.
         unsafe {
-            if self.is_newest() {
-                lock_replaced(plan, state, self.info, self.old, self.new);
-            }
+            expect_moved(state, self.info, self.old, self.new);
             pg_sys::ExecClearTuple(self.new);
             pg_sys::ExecClearTuple(self.old);
         }
     }
 }
 
-/// Asks for the values of a row that replaces another, in this partition or in the one where it belongs.
+/// If the new version of a row belongs in another partition, it is expected there.
 ///
 /// # Safety
 /// Both are rows of the table, which `state` is about to update.
-unsafe fn lock_replaced(
-    plan: *mut pg_sys::PlanState,
+unsafe fn expect_moved(
     state: *mut pg_sys::ModifyTableState,
     info: *mut pg_sys::ResultRelInfo,
     old: *mut pg_sys::TupleTableSlot,
@@ -251,9 +344,10 @@ unsafe fn lock_replaced(
         if !is_partition
             || info == root
             || is_decided_later
+            || !is_newest(info, old)
             || pg_sys::ExecPartitionCheck(info, new, estate, false)
         {
-            return new_rows::lock(plan, state, new, Source::Replaces(info, old));
+            return;
         }
         // The server keeps all this, and MERGE comes here with the memory of one row.
         let before = pg_sys::MemoryContextSwitchTo((*estate).es_query_cxt);
@@ -266,10 +360,10 @@ unsafe fn lock_replaced(
         let map = pg_sys::ExecGetChildToRootMap(info);
         pg_sys::MemoryContextSwitchTo(before);
         let Some(map) = map.as_ref() else {
-            return new_rows::lock(plan, state, new, Source::Moves);
+            return new_rows::expect(state, new, Source::Moves);
         };
         let moved = pg_sys::execute_attr_map_slot(map.attrMap, new, (*state).mt_root_tuple_slot);
-        new_rows::lock(plan, state, moved, Source::Moves);
+        new_rows::expect(state, moved, Source::Moves);
         pg_sys::ExecClearTuple(moved);
     }
 }
@@ -287,8 +381,17 @@ pub(super) unsafe fn watch_merge(
     unsafe {
         for at in 0..(*state).mt_nrels as usize {
             let info = (*state).resultRelInfo.add(at);
+            let is_shared = for_update::is_shared((*info).ri_RelationDesc);
             let lists = compat::merge_actions(info).into_iter();
             for action in lists.flat_map(|list| elements::<pg_sys::MergeActionState>(list)) {
+                let kind = match (*(*action).mas_action).commandType {
+                    CmdType::CMD_UPDATE => Some(WCOKind::WCO_RLS_MERGE_UPDATE_CHECK),
+                    CmdType::CMD_DELETE => Some(WCOKind::WCO_RLS_MERGE_DELETE_CHECK),
+                    _ => None,
+                };
+                if let Some(kind) = kind.filter(|_| is_shared) {
+                    check_options::add(state, info, kind);
+                }
                 let Some(projection) = (*action).mas_proj.as_mut() else { continue };
                 let next = projection.pi_state.evalfunc;
                 let action = Action { state: action, info, next };
@@ -358,11 +461,11 @@ unsafe extern "C-unwind" fn projected(projection: *mut pg_sys::ExprState) {
         let action = (*action).mas_action;
         pg_sys::ExecStoreVirtualTuple(new);
         if (*action).commandType == CmdType::CMD_INSERT {
-            new_rows::lock(plan, state, new, Source::Merge((*action).targetList));
+            new_rows::expect(state, new, Source::Merge((*action).targetList));
         } else if for_update::is_shared((*info).ri_RelationDesc)
             && slots(plan, state, info).is_some()
         {
-            lock_replaced(plan, state, info, (*info).ri_oldTupleSlot, new);
+            expect_moved(state, info, (*info).ri_oldTupleSlot, new);
         }
     }
 }

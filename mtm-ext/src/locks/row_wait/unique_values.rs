@@ -50,6 +50,19 @@ pub(super) unsafe fn are_merged(
     unsafe { is_listed(plan, values, column, equal_nulls, &Cell::new(MOST_STEPS)) }
 }
 
+/// The same of the default of a column.
+///
+/// # Safety
+/// The table is open, and the column is not a generated one.
+pub(super) unsafe fn is_default(table: pg_sys::Relation, column: i16) -> bool {
+    // SAFETY: the caller's promise. A default reads no column, and so needs no plan.
+    unsafe {
+        let value = pg_sys::build_column_default(table, column.into());
+        !value.is_null()
+            && is_own(core::ptr::null_mut(), value.cast(), true, &Cell::new(MOST_STEPS))
+    }
+}
+
 /// # Safety
 /// As [`gives`].
 unsafe fn gives_within(

@@ -1,0 +1,218 @@
+//! Rows of COPY FROM: other nodes are asked for each unique value when it comes to its index.
+//!
+//! COPY has neither a plan nor checks of policies. But each process has its own list of an index's functions, in which
+//! ours takes the place of the one that inserts. If the server makes that list anew meanwhile, the votes decide.
+
+use super::index_hash::IndexHash;
+use super::new_rows::{MOST_NEW, is_unique, places};
+use super::{Row, Strength, callbacks, name_of, unique_values};
+use crate::locks::for_update;
+use crate::pg::callbacks::Policy;
+use crate::pg::parse::{elements, look_up, oids, tag};
+use crate::pg::{next_hook, sys};
+use crate::transaction::statement_hooks;
+use core::cell::{Cell, RefCell};
+use core::ffi::c_int;
+use pgrx::pg_sys::{self, IndexUniqueCheck, NodeTag, Oid};
+
+/// A COPY looks at all partitions before it has a row, so not at those of a table that has more.
+const MOST_PARTITIONS: usize = 128;
+const LOCK: c_int = pg_sys::AccessShareLock as c_int;
+
+static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
+
+thread_local! {
+    /// The transaction and subtransaction of the COPY that asks. After its error these are never the current ones again.
+    static ASKING: Cell<Option<(u32, pg_sys::SubTransactionId)>> = const { Cell::new(None) };
+    /// The indexes whose values it asks for.
+    static INDEXES: RefCell<Vec<Oid>> = const { RefCell::new(Vec::new()) };
+    /// The server's own function for B-trees.
+    static INSERT: Cell<pg_sys::aminsert_function> = const { Cell::new(None) };
+}
+
+/// Installs the hook. Only in `_PG_init` under `shared_preload_libraries`.
+pub fn init() {
+    // SAFETY: at library load nothing runs beside us.
+    unsafe {
+        PREVIOUS = pg_sys::ProcessUtility_hook;
+        pg_sys::ProcessUtility_hook = Some(utility);
+    }
+}
+
+next_hook::utility_hook!(utility, run_utility);
+
+unsafe fn run_utility(call: next_hook::Utility) {
+    // SAFETY: the server's arguments; this frame has nothing to drop.
+    unsafe {
+        let stmt = (*call.pstmt).utilityStmt;
+        let asks = tag(stmt) == NodeTag::T_CopyStmt && begin(stmt.cast());
+        next_hook::utility(PREVIOUS, call);
+        if asks {
+            ASKING.set(None);
+        }
+    }
+}
+
+fn subtransaction() -> (u32, pg_sys::SubTransactionId) {
+    // SAFETY: reads a variable.
+    (statement_hooks::transaction(), unsafe { pg_sys::GetCurrentSubTransactionId() })
+}
+
+/// Before a COPY; whether it asks for values.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn begin(copy: *const pg_sys::CopyStmt) -> bool {
+    let mut indexes = Vec::new();
+    // SAFETY: a statement that is about to run. COPY FROM names a table.
+    unsafe {
+        if !(*copy).is_from || !(callbacks().locks_rows)() {
+            return false;
+        }
+        with_relation(look_up((*copy).relation), |named| {
+            for table in tables_of(named) {
+                with_relation(table, |table| indexes.extend(watch(&*copy, named, table)));
+            }
+        });
+    }
+    let asks = !indexes.is_empty();
+    if asks {
+        INDEXES.set(indexes);
+        ASKING.set(Some(subtransaction()));
+    }
+    asks
+}
+
+/// Looks at a table or an index, unless it is gone or locked: the COPY may never come to it.
+///
+/// # Safety
+/// Within a transaction.
+unsafe fn with_relation(relid: Oid, body: impl FnOnce(pg_sys::Relation)) {
+    // SAFETY: the caller's promise; it is open while it is locked.
+    unsafe {
+        if relid == pg_sys::InvalidOid || !pg_sys::ConditionalLockRelationOid(relid, LOCK) {
+            return;
+        }
+        let relation = pg_sys::try_relation_open(relid, LOCK);
+        if !relation.is_null() {
+            body(relation);
+            pg_sys::relation_close(relation, LOCK);
+        }
+        pg_sys::UnlockRelationOid(relid, LOCK);
+    }
+}
+
+/// Where the rows for a table may be stored.
+///
+/// # Safety
+/// It is open.
+unsafe fn tables_of(named: pg_sys::Relation) -> Vec<Oid> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        if (*(*named).rd_rel).relkind as u8 != pg_sys::RELKIND_PARTITIONED_TABLE {
+            return vec![(*named).rd_id];
+        }
+        let no_lock = pg_sys::NoLock as c_int;
+        let all = oids(sys::find_all_inheritors((*named).rd_id, no_lock, core::ptr::null_mut()));
+        if all.len() > 1 + MOST_PARTITIONS { Vec::new() } else { all }
+    }
+}
+
+/// Gives our function to the indexes of a table in which rows of this COPY may meet others, and returns them.
+///
+/// # Safety
+/// Both are open; the table is a partition of the named one, or the same.
+unsafe fn watch(
+    copy: &pg_sys::CopyStmt,
+    named: pg_sys::Relation,
+    table: pg_sys::Relation,
+) -> Vec<Oid> {
+    let mut watched = Vec::new();
+    // SAFETY: the caller's promise. The list has names of columns. An index's functions are a copy that belongs to its
+    // entry in this process's cache.
+    unsafe {
+        if !for_update::is_shared(table) {
+            return watched;
+        }
+        let names = elements::<pg_sys::String>(copy.attlist).into_iter();
+        let given: Vec<_> =
+            names.map(|name| pg_sys::get_attnum((*named).rd_id, (*name).sval)).collect();
+        let is_own = |column: i16| {
+            !given.is_empty()
+                && !given.contains(&column)
+                && unique_values::is_default(named, column)
+        };
+        for relid in oids(pg_sys::RelationGetIndexList(table)) {
+            with_relation(relid, |index| {
+                if (*(*index).rd_rel).relam == pg_sys::BTREE_AM_OID
+                    && is_unique(index)
+                    && !places(index, table, named).into_iter().any(is_own)
+                {
+                    let before = (*(*index).rd_indam).aminsert.replace(insert);
+                    INSERT.set(INSERT.get().or(before));
+                    watched.push(relid);
+                }
+            });
+        }
+    }
+    watched
+}
+
+/// A plain frame: errors pass as they are.
+unsafe extern "C-unwind" fn insert(
+    index: pg_sys::Relation,
+    values: *mut pg_sys::Datum,
+    nulls: *mut bool,
+    place: pg_sys::ItemPointer,
+    table: pg_sys::Relation,
+    check: IndexUniqueCheck::Type,
+    is_unchanged: bool,
+    about: *mut pg_sys::IndexInfo,
+) -> bool {
+    // SAFETY: the server's arguments. `watch` has noted its function when it put this one in its place.
+    unsafe {
+        if ASKING.get().is_some() && check == IndexUniqueCheck::UNIQUE_CHECK_YES {
+            lock(table, index, about, values, nulls);
+        }
+        INSERT.get().unwrap_unchecked()(
+            index,
+            values,
+            nulls,
+            place,
+            table,
+            check,
+            is_unchanged,
+            about,
+        )
+    }
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn lock(
+    table: pg_sys::Relation,
+    index: pg_sys::Relation,
+    about: *const pg_sys::IndexInfo,
+    values: *const pg_sys::Datum,
+    nulls: *const bool,
+) {
+    if ASKING.get() != Some(subtransaction()) || (callbacks().rows_locked)() >= MOST_NEW {
+        return ASKING.set(None);
+    }
+    // SAFETY: an entry of this open index, with a value for each of its columns. No page is locked yet.
+    unsafe {
+        if !INDEXES.with_borrow(|all| all.contains(&(*index).rd_id)) {
+            return;
+        }
+        let n = (*about).ii_NumIndexKeyAttrs as usize;
+        let values = core::slice::from_raw_parts(values, n);
+        let nulls = core::slice::from_raw_parts(nulls, n);
+        if nulls.contains(&true) && !(*about).ii_NullsNotDistinct {
+            return;
+        }
+        match IndexHash::new(table, index, &*about).and_then(|hash| hash.of(values, nulls)) {
+            Some(key) => {
+                let row = Row { table: name_of(table), key };
+                (callbacks().lock_row)(row, Strength::NoKeyUpdate, Policy::Wait);
+            }
+            None => INDEXES.with_borrow_mut(|all| all.retain(|one| *one != (*index).rd_id)),
+        }
+    }
+}

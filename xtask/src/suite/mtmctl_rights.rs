@@ -26,6 +26,7 @@ checks!("mtmctl_rights":
     no_extension_goes_to_a_superuser,
     no_name_is_taken_for_an_answer,
     no_grant_goes_to_a_namesake,
+    rows_are_not_copied_as_a_stored_role,
 );
 
 /// Tells the server's log when it has a superuser's rights, or can get them.
@@ -405,6 +406,28 @@ fn no_grant_goes_to_a_namesake(a: &Arena) -> Result<()> {
          GRANT EXECUTE ON FUNCTION ctl_admin TO PUBLIC"
     ))?;
     old.moves(&new, &[], false, &["rights on function public.ctl_admin()", "--trust-owners"])?;
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// A subscription's sessions get the settings of the database. Those of one role are not advised for all.
+fn rows_are_not_copied_as_a_stored_role(a: &Arena) -> Result<()> {
+    let (old, new) = (Owned::new(a, "ctl-role-old")?, Owned::new(a, "ctl-role-new")?);
+    let admin = old.server.session(1)?;
+    old.owner()?.run(&format!(
+        "{WITNESS}; CREATE TABLE ctl_policed(id int PRIMARY KEY); INSERT INTO ctl_policed VALUES (1);
+         ALTER TABLE ctl_policed ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON ctl_policed USING (witness());
+         ALTER ROLE ctl_owner IN DATABASE {DATABASE} SET work_mem = '1MB';
+         ALTER DATABASE {DATABASE} SET role = pg_read_all_data"
+    ))?;
+    let words =
+        ["as role pg_read_all_data", "ALTER ROLE ctl_owner IN DATABASE ... SET work_mem there"];
+    let refused = old.moves(&new, &[], false, &words);
+    old.nothing_ran("move")?;
+    refused?;
+    admin.run(&format!("ALTER ROLE CURRENT_USER IN DATABASE {DATABASE} SET role = none"))?;
+    old.moves(&new, &[], true, &["follows"])?;
+    old.nothing_ran("after the advice")?;
     old.server.destroy()?;
     new.server.destroy()
 }

@@ -30,6 +30,7 @@ use Weight::{Note, Runs, Stays, Stops};
 
 /// Questions to the old side.
 const OLD: &[(Weight, &str)] = &[
+    (Stops, trust::STORED_ROLE),
     (
         Stops,
         "SELECT 'the old side is PostgreSQL ' || current_setting('server_version') || '; 13 is the first that can be moved' \
@@ -128,8 +129,10 @@ const OLD: &[(Weight, &str)] = &[
     ),
     (
         Note,
-        "SELECT format('setting of the database: repeat ALTER DATABASE ... SET %s there', setting) \
-         FROM pg_db_role_setting, unnest(setconfig) AS s(setting) \
+        // Not with its value, which a user has chosen, and a superuser might paste.
+        "SELECT format('setting of the database: repeat ALTER %sDATABASE ... SET %I there, as \\drds shows it', \
+           'ROLE ' || nullif(setrole, 0)::regrole || ' IN ', option_name) \
+         FROM pg_db_role_setting, pg_options_to_table(setconfig) \
          WHERE setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database())",
     ),
     (

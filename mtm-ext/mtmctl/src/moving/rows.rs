@@ -3,6 +3,7 @@
 use super::gate;
 use super::sides::{FOREIGN, PRIVATE, Sides, TABLES};
 use super::steps::Facts;
+use super::trust;
 use crate::progress::Step;
 use crate::sql::{Node, Session};
 use anyhow::{Context, Result, ensure};
@@ -79,6 +80,7 @@ pub(super) fn publish(sides: &Sides) -> Result<()> {
 
 /// Tables that were created on both sides meanwhile belong to the move, too.
 pub(super) fn add(sides: &Sides) -> Result<()> {
+    trust::may_be_copied(&sides.old)?;
     let count = format!("SELECT pg_catalog.count(*) FROM {}", unpublished());
     if sides.old.one(&count, &[])? != "0" {
         let sql = format!("{BEGIN} {} COMMIT;", add_tables());
@@ -111,6 +113,7 @@ pub(super) fn unpublish(sides: &Sides, facts: Facts) -> Result<()> {
 
 /// Lets the new side copy all tables and follow.
 pub(super) fn subscribe(sides: &Sides) -> Result<()> {
+    trust::may_be_copied(&sides.old)?;
     let step = Step::begin("subscribing, when transactions that write on the old side have ended");
     let sql = format!(
         "CREATE SUBSCRIPTION mtm_move CONNECTION :'from' PUBLICATION mtm_move WITH (slot_name = '{}')",

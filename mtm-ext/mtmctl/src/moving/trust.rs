@@ -110,6 +110,16 @@ const MEMBERS: &str = "SELECT DISTINCT translate(format('rights on %s %s, which 
      JOIN pg_extension AS e ON e.oid = d.refobjid CROSS JOIN pg_identify_object(class, object, 0) AS o \
      WHERE rights IS NOT NULL ORDER BY 1";
 
+/// A sentence if a side's new sessions begin as another role. Ours say `SET ROLE NONE`, those of a subscription do not:
+/// policies would hide rows from its copy, and their functions could take the rights of who has logged in.
+pub(super) const STORED_ROLE: &str = "SELECT format('rows would be copied as role %I, as a setting says; on the side \
+       that they come from: ALTER ROLE %I IN DATABASE %I SET role = none', name, session_user, current_database()) \
+     FROM (SELECT option_value FROM pg_db_role_setting, pg_options_to_table(setconfig) \
+       WHERE lower(option_name) = 'role' AND (setrole = 0 OR pg_get_userbyid(setrole) = session_user) \
+         AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())) \
+       ORDER BY setrole = 0, setdatabase = 0 LIMIT 1) AS first(name) \
+     WHERE name NOT IN ('none', session_user::text)";
+
 /// Takes those schemas of the usual path in which nobody has an object who could not act as the owner of `:view`.
 pub(super) const PATH_OF_VIEW: &str = r#"SELECT set_config('search_path',
        concat(string_agg(quote_ident(n.nspname) || ', ', '' ORDER BY place), 'pg_temp'), false)
@@ -202,6 +212,14 @@ pub(super) fn same_owners(sides: &Sides) -> Result<()> {
          --trust-owners:\n  {}",
         others.join("\n  ")
     );
+    Ok(())
+}
+
+/// # Errors
+/// When a subscription would copy this side's tables as another role than it logs in as.
+pub(super) fn may_be_copied(side: &Node) -> Result<()> {
+    let found = side.ask(STORED_ROLE, &[])?.concat();
+    ensure!(found.is_empty(), "{}", found.concat());
     Ok(())
 }
 

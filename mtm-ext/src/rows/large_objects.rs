@@ -592,16 +592,32 @@ pub fn apply(payload: &[u8]) {
             Deed::Created(owner) => make(object, owner),
             // A statement such as DROP OWNED has done so already.
             Deed::Dropped if !exists(object) => {}
+            Deed::Dropped if ddl::is_object_here(PAGES, object) => {}
             Deed::Dropped => call(pg_sys::F_LO_UNLINK, object),
             _ if locked.replace(object) == Some(object) => {}
-            // Who drops the object here waits, or is waited for.
-            // SAFETY: as in `travels`.
-            _ => unsafe {
-                let mode = pg_sys::AccessShareLock as i32;
-                pg_sys::LockDatabaseObject(PAGES, object, 0, mode);
-            },
+            _ => prepare_writing(object),
         }
     }
+}
+
+/// Before another node's pages of an object are written. Its number may mean somebody else's object here: the update of
+/// the extension gives no label to one of a transaction that is prepared meanwhile.
+fn prepare_writing(object: Oid) {
+    // Who drops the object here waits, or is waited for.
+    // SAFETY: as in `travels`.
+    unsafe { pg_sys::LockDatabaseObject(PAGES, object, 0, pg_sys::AccessShareLock as i32) };
+    if !ddl::is_object_here(PAGES, object) {
+        return;
+    }
+    if ddl::replays() {
+        return make_way(object);
+    }
+    report::error(
+        PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
+        format!("large object {} is not the same one on all nodes", object.to_u32()),
+        "A node has an object of its own with this number.",
+        "Write to a copy: SELECT lo_from_bytea(0, lo_get(...)).",
+    )
 }
 
 /// Makes an object as its owner, whose default privileges it gets.

@@ -24,6 +24,7 @@ checks!("large_objects":
     prepared_by_a_user,
     caught_up_after_an_absence,
     switched_off,
+    a_nodes_own_is_not_changed_by_its_number,
 );
 
 /// Asks for an object as the catalogs have it: owner, privileges, comment and each page.
@@ -367,4 +368,26 @@ fn switched_off(a: &Arena) -> Result<()> {
     a.run(2, &format!("SELECT lo_unlink({object}); SELECT lo_unlink({common})"))?;
     a.expect(&exists(&common), "0")?;
     a.run(3, "DROP ROLE lob_local").map(drop)
+}
+
+/// Node 1's has no label, as if its transaction had been prepared while the extension was updated.
+fn a_nodes_own_is_not_changed_by_its_number(a: &Arena) -> Result<()> {
+    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+        return Ok(());
+    }
+    for node in 1..=3 {
+        a.run(node, "SET multimaster.large_objects = off; SELECT lo_create(70010)")?;
+    }
+    let one = a.on(1)?;
+    one.run(
+        "DELETE FROM pg_seclabel WHERE objoid = 70010 AND classoid = 'pg_largeobject'::regclass",
+    )?;
+    let error = one.refused("SELECT lo_put(70010, 0, 'of node 1')")?;
+    ensure!(error.to_string().contains("is not the same one on all nodes"), "{error}");
+    one.run("SELECT lo_unlink(70010)")?;
+    for node in 2..=3 {
+        let left = a.ask(node, "SELECT length(lo_get(70010)), lo_unlink(70010)")?;
+        ensure!(left == "0,1", "node {node}: {left}");
+    }
+    Ok(())
 }

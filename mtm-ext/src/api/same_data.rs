@@ -136,8 +136,11 @@ fn compare_rows(
 const READS: &str = "BEGIN; CREATE FUNCTION pg_temp.mtm_read(bytea) RETURNS text \
      LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'multimaster', 'open_query_wrapper'";
 
-/// All numbers of large objects, and all their pages.
-const LARGE_OBJECTS: &str = "SELECT (SELECT sum(hashint8(oid::bigint)::bigint) FROM pg_largeobject_metadata), \
+/// All numbers of large objects with their owners and privileges, and all their pages. Each server's first superuser may
+/// have another name.
+const LARGE_OBJECTS: &str = "SELECT (SELECT sum(hashtextextended(ROW(oid, nullif(lomowner, 10)::regrole, \
+       nullif(grantee, 10)::regrole, privilege_type, is_grantable)::text COLLATE \"C\", 0)) FROM pg_largeobject_metadata \
+       LEFT JOIN aclexplode(nullif(coalesce(lomacl, acldefault('L', lomowner)), '{}')) ON true), \
      (SELECT sum(hashtextextended(ROW(loid, pageno, data)::text COLLATE \"C\", 0)) FROM pg_largeobject)";
 
 /// Nodes know large objects by their numbers.

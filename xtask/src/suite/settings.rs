@@ -413,6 +413,17 @@ fn databases_that_differ(a: &Arena) -> Result<()> {
     trio.on(2)?.run("SELECT lo_unlink(20000)")?;
     trio.on(2)?.run("UPDATE \"My table\" SET t = 'a' WHERE id = 1")?;
     trio.on(3)?.run("INSERT INTO \"My table\" VALUES (NULL, 2, NULL)")?;
+    for id in 1..=3 {
+        trio.on(id)?.run("SELECT lo_create(20001), lo_create(20002); REVOKE ALL ON LARGE OBJECT 20002 FROM CURRENT_USER")?;
+    }
+    trio.on(2)?.run("ALTER LARGE OBJECT 20002 OWNER TO pg_monitor")?;
+    trio.on(3)?.run("GRANT SELECT ON LARGE OBJECT 20001 TO PUBLIC")?;
+    refused(&[
+        "large objects are not the same on node 2",
+        "large objects are not the same on node 3",
+    ])?;
+    trio.on(2)?.run("ALTER LARGE OBJECT 20002 OWNER TO CURRENT_USER")?;
+    trio.on(3)?.run("REVOKE SELECT ON LARGE OBJECT 20001 FROM PUBLIC")?;
     trio.works()
 }
 

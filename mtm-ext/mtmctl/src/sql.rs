@@ -45,7 +45,8 @@ const SETTINGS: &str = "SET statement_timeout = 0; SET client_encoding = 'UTF8';
      SET default_transaction_read_only = off; SET default_transaction_deferrable = off; \
      SET default_transaction_isolation = 'read committed'; SET row_security = off; SET lock_timeout = 0; \
      SET idle_in_transaction_session_timeout = 0; SET exit_on_error = off; SET client_min_messages = notice; \
-     SET quote_all_identifiers = off;\n\
+     SET quote_all_identifiers = off; SET default_tablespace = ''; SET temp_tablespaces = ''; SET array_nulls = on; \
+     SET transform_null_equals = off;\n\
      SELECT count(set_config(name, value, false)) AS of_newer_servers \
      FROM (VALUES ('idle_session_timeout', '0'), ('transaction_timeout', '0'), \
        ('restrict_nonsystem_relation_kind', '')) AS t(name, value) \

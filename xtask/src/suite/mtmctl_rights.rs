@@ -425,9 +425,25 @@ fn rows_are_not_copied_as_a_stored_role(a: &Arena) -> Result<()> {
     let refused = old.moves(&new, &[], false, &words);
     old.nothing_ran("move")?;
     refused?;
-    admin.run(&format!("ALTER ROLE CURRENT_USER IN DATABASE {DATABASE} SET role = none"))?;
+    let advice = format!("ALTER ROLE CURRENT_USER IN DATABASE {DATABASE} SET role = none");
+    admin.run(&advice)?;
+    let admin = new.server.session(1)?;
+    admin.run("SET allow_in_place_tablespaces = on")?;
+    admin.run("CREATE TABLESPACE ctl_closed LOCATION ''")?;
+    new.owner()?.run(&format!(
+        "ALTER DATABASE {DATABASE} SET role = ctl_owner; ALTER DATABASE {DATABASE} SET default_tablespace = ctl_closed"
+    ))?;
+    old.moves(
+        &new,
+        &["--check"],
+        false,
+        &["receiving side rows would be copied as role ctl_owner"],
+    )?;
+    admin.run(&advice)?;
     old.moves(&new, &[], true, &["follows"])?;
     old.nothing_ran("after the advice")?;
+    let place = admin.one("SELECT reltablespace FROM pg_class WHERE relname = 'ctl_policed'")?;
+    ensure!(place == "0", "his table is in a tablespace that he may not use");
     old.server.destroy()?;
     new.server.destroy()
 }

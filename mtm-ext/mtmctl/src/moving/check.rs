@@ -30,7 +30,6 @@ use Weight::{Note, Runs, Stays, Stops};
 
 /// Questions to the old side.
 const OLD: &[(Weight, &str)] = &[
-    (Stops, trust::STORED_ROLE),
     (
         Stops,
         "SELECT 'the old side is PostgreSQL ' || current_setting('server_version') || '; 13 is the first that can be moved' \
@@ -201,6 +200,7 @@ pub(super) fn run(sides: &Sides) -> Result<()> {
     found.extend(about_tables(sides)?);
     found.extend(about_nodes(sides)?);
     found.extend(about_both(sides)?.into_iter().map(|text| (Stops, text)));
+    found.extend(trust::stored_roles(sides)?.into_iter().map(|text| (Stops, text)));
     let code = trust::brought(&mut sides.old.session()?, &sides.new);
     found
         .extend(code.context("could not look at both sides")?.into_iter().map(|text| (Runs, text)));

@@ -80,7 +80,7 @@ pub(super) fn publish(sides: &Sides) -> Result<()> {
 
 /// Tables that were created on both sides meanwhile belong to the move, too.
 pub(super) fn add(sides: &Sides) -> Result<()> {
-    trust::may_be_copied(&sides.old)?;
+    trust::no_stored_role(sides)?;
     let count = format!("SELECT pg_catalog.count(*) FROM {}", unpublished());
     if sides.old.one(&count, &[])? != "0" {
         let sql = format!("{BEGIN} {} COMMIT;", add_tables());
@@ -113,7 +113,7 @@ pub(super) fn unpublish(sides: &Sides, facts: Facts) -> Result<()> {
 
 /// Lets the new side copy all tables and follow.
 pub(super) fn subscribe(sides: &Sides) -> Result<()> {
-    trust::may_be_copied(&sides.old)?;
+    trust::no_stored_role(sides)?;
     let step = Step::begin("subscribing, when transactions that write on the old side have ended");
     let sql = format!(
         "CREATE SUBSCRIPTION mtm_move CONNECTION :'from' PUBLICATION mtm_move WITH (slot_name = '{}')",
@@ -129,6 +129,7 @@ pub(super) fn subscribe(sides: &Sides) -> Result<()> {
 /// Makes a subscription that does nothing yet, to a side that has the same rows. The slot comes last, so that
 /// whoever finds one finds the subscription, too.
 pub(super) fn subscribe_later(sides: &Sides) -> Result<()> {
+    trust::no_stored_role(sides)?;
     let sql = format!(
         "CREATE SUBSCRIPTION mtm_move CONNECTION :'from' PUBLICATION mtm_move \
          WITH (slot_name = '{}', create_slot = false, copy_data = false, enabled = false)",

@@ -111,9 +111,9 @@ const MEMBERS: &str = "SELECT DISTINCT translate(format('rights on %s %s, which 
      WHERE rights IS NOT NULL ORDER BY 1";
 
 /// A sentence if a side's new sessions begin as another role. Ours say `SET ROLE NONE`, those of a subscription do not:
-/// policies would hide rows from its copy, and their functions could take the rights of who has logged in.
-pub(super) const STORED_ROLE: &str = "SELECT format('rows would be copied as role %I, as a setting says; on the side \
-       that they come from: ALTER ROLE %I IN DATABASE %I SET role = none', name, session_user, current_database()) \
+/// policies would hide rows from its copy, and they and triggers could take the rights of who has logged in.
+const STORED_ROLE: &str = "SELECT format('rows would be copied as role %I, as a setting says: \
+       ALTER ROLE %I IN DATABASE %I SET role = none', name, session_user, current_database()) \
      FROM (SELECT option_value FROM pg_db_role_setting, pg_options_to_table(setconfig) \
        WHERE lower(option_name) = 'role' AND (setrole = 0 OR pg_get_userbyid(setrole) = session_user) \
          AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())) \
@@ -215,11 +215,21 @@ pub(super) fn same_owners(sides: &Sides) -> Result<()> {
     Ok(())
 }
 
+/// A sentence for each side on which a subscription would act as another role than it logs in as.
+pub(super) fn stored_roles(sides: &Sides) -> Result<Vec<String>> {
+    let mut found = Vec::new();
+    for (side, name) in [(&sides.old, "sending"), (&sides.new, "receiving")] {
+        let sentences = side.ask(STORED_ROLE, &[])?.concat();
+        found.extend(sentences.iter().map(|text| format!("on the {name} side {text}")));
+    }
+    Ok(found)
+}
+
 /// # Errors
-/// When a subscription would copy this side's tables as another role than it logs in as.
-pub(super) fn may_be_copied(side: &Node) -> Result<()> {
-    let found = side.ask(STORED_ROLE, &[])?.concat();
-    ensure!(found.is_empty(), "{}", found.concat());
+/// When there is such a side.
+pub(super) fn no_stored_role(sides: &Sides) -> Result<()> {
+    let found = stored_roles(sides)?;
+    ensure!(found.is_empty(), "{}", found.join("\n"));
     Ok(())
 }
 

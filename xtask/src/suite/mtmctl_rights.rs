@@ -27,6 +27,7 @@ checks!("mtmctl_rights":
     no_name_is_taken_for_an_answer,
     no_grant_goes_to_a_namesake,
     rows_are_not_copied_as_a_stored_role,
+    no_view_is_filled_with_the_movers_keys,
 );
 
 /// Tells the server's log when it has a superuser's rights, or can get them.
@@ -444,6 +445,26 @@ fn rows_are_not_copied_as_a_stored_role(a: &Arena) -> Result<()> {
     old.nothing_ran("after the advice")?;
     let place = admin.one("SELECT reltablespace FROM pg_class WHERE relname = 'ctl_policed'")?;
     ensure!(place == "0", "his table is in a tablespace that he may not use");
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// From version 18 on its function could make a user mapping with `use_scram_passthrough`.
+fn no_view_is_filled_with_the_movers_keys(a: &Arena) -> Result<()> {
+    let (old, new) = (Owned::new(a, "ctl-keys-old")?, Owned::new(a, "ctl-keys-new")?);
+    old.server.session(1)?.run(
+        "CREATE EXTENSION dblink; GRANT USAGE ON FOREIGN DATA WRAPPER dblink_fdw TO ctl_owner",
+    )?;
+    old.owner()?.run("CREATE MATERIALIZED VIEW ctl_far AS SELECT 1")?;
+    match crate::host::major() {
+        ..18 => old.moves(&new, &["--check"], true, &[])?,
+        _ => old.moves(
+            &new,
+            &["--check"],
+            false,
+            &["public.ctl_far could log in", "role ctl_owner"],
+        )?,
+    };
     old.server.destroy()?;
     new.server.destroy()
 }

@@ -120,6 +120,19 @@ const STORED_ROLE: &str = "SELECT format('rows would be copied as role %I, as a 
        ORDER BY setrole = 0, setdatabase = 0 LIMIT 1) AS first(name) \
      WHERE name NOT IN ('none', session_user::text)";
 
+/// From this version on a foreign server can log in with the SCRAM keys of the session that uses it.
+const PASSES_KEYS: u32 = 18;
+
+/// Ordinary roles that can say who logs in on a foreign server.
+const MAPPERS: &str = "SELECT quote_ident(rolname) FROM pg_roles AS r WHERE NOT rolsuper AND ( \
+       EXISTS (SELECT FROM pg_foreign_data_wrapper AS w WHERE has_foreign_data_wrapper_privilege(r.oid, w.oid, 'USAGE')) \
+       OR EXISTS (SELECT FROM pg_foreign_server AS s WHERE srvowner = r.oid OR has_server_privilege(r.oid, s.oid, 'USAGE'))) \
+     ORDER BY r.oid DESC";
+
+/// Views that the switch fills with what ordinary roles have written.
+const FILLED: &str = "SELECT c.oid::regclass FROM pg_class AS c JOIN pg_roles AS r ON r.oid = relowner \
+     WHERE relkind = 'm' AND NOT rolsuper";
+
 /// Takes those schemas of the usual path in which nobody has an object who could not act as the owner of `:view`.
 pub(super) const PATH_OF_VIEW: &str = r#"SELECT set_config('search_path',
        concat(string_agg(quote_ident(n.nspname) || ', ', '' ORDER BY place), 'pg_temp'), false)
@@ -173,6 +186,13 @@ pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
     found.extend(raised.map(|name| format!("language {name} is untrusted on the new side only")));
     found.extend(old.ask(EXTENSIONS)?.concat());
     found.extend(old.ask(MEMBERS)?.concat());
+    if schema::major(new)? >= PASSES_KEYS
+        && let Some(role) = [old.ask(MAPPERS)?, new.ask(MAPPERS, &[])?].concat().concat().first()
+    {
+        found.extend(old.ask(FILLED)?.concat().iter().map(|view| {
+            format!("materialized view {view} could log in as --to does, by a user mapping of role {role}")
+        }));
+    }
     found.extend(new.ask(PRESENT, &[])?.concat());
     Ok(found)
 }

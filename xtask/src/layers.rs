@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 19] = [
+const ON_NEWEST: [&str; 20] = [
     "commit::",
     "schema::",
     "roles::defaults_that_end",
@@ -66,6 +66,7 @@ const ON_NEWEST: [&str; 19] = [
     "newer::",
     "scram_keys::",
     "optimistic::",
+    "value_waits::",
     "large_stream::schema",
     "stored_together",
 ];

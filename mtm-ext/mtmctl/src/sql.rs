@@ -101,6 +101,10 @@ impl Node {
     pub(crate) fn found(&self) -> Result<Self> {
         let databases = self.ask(DATABASES, &[])?;
         for (i, database) in databases.into_iter().flatten().enumerate() {
+            // psql's command for connecting ends with its line, and the rest would be executed.
+            if i > 0 && database.contains(char::is_control) {
+                continue;
+            }
             let database = (i > 0).then_some(database);
             let place = Self { database, ..self.clone() };
             // Not everybody may connect to each of them.

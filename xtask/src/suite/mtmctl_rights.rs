@@ -105,12 +105,18 @@ fn settings_of_a_database_do_not_count(a: &Arena) -> Result<()> {
          ALTER DATABASE {DATABASE} SET client_encoding = 'SJIS';
          ALTER DATABASE {DATABASE} SET standard_conforming_strings = off"
     ))?;
+    let admin = Session::open(&format!("{} dbname=postgres", old.conninfo()?))?;
+    admin.run(r#"CREATE DATABASE U&"a\000ACREATE ROLE ctl_mark;--""#)?;
     let here = format!("{} options='-c work_mem=5MB'", old.conninfo()?);
     // From there it goes on to the other databases.
     let beside = format!("{here} dbname=postgres");
     for conninfo in [&here, &beside] {
         let (_, said) = mtmctl(&old.tool, &["status", conninfo])?;
         old.nothing_ran("status")?;
+        ensure!(
+            admin.one("SELECT to_regrole('ctl_mark') IS NULL")? == "t",
+            "a database's name was executed"
+        );
         ensure!(said.contains("no database of this server has the extension"), "{said}");
     }
     let said = old.moves(&old, &["--check"], false, &["both sides are databases of one server"])?;

@@ -183,11 +183,13 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
          CREATE FUNCTION code.hstore(code.pair) RETURNS bool IMMUTABLE RETURN witness();
          CREATE INDEX partial ON code.t(id) WHERE witness();
          CREATE TRIGGER always BEFORE INSERT ON code.t FOR EACH ROW EXECUTE FUNCTION fires();
-         ALTER TABLE code.t ENABLE ALWAYS TRIGGER always";
+         ALTER TABLE code.t ENABLE ALWAYS TRIGGER always;
+         CREATE POLICY hides ON code.u USING (witness()); CREATE VIEW code.lends WITH (security_invoker) AS TABLE code.u;
+         CREATE MATERIALIZED VIEW code.filled AS SELECT witness() FROM code.lends";
     owner.run(code)?;
     let mut named = vec!["asks", "calls on", "reads on", "t.given", "t.made", "code.partial"];
     let applies_as_superuser = crate::host::major() < 16;
-    named.extend(applies_as_superuser.then_some("always on"));
+    named.extend(["always on", "hides on", "code.lends", "code.filled"]);
     named.extend(["draws on", "code.!==", "code.hstore(code.pair)", "--trust-owners"]);
     let said = old.moves(&new, &[], false, &named)?;
     ensure!(!said.contains("ctl_plain"), "{said}");
@@ -290,12 +292,12 @@ fn nothing_takes_the_place_of_what_moves(a: &Arena) -> Result<()> {
 
     // pg_dump stands still behind its snapshot, while a name is changed forth and back.
     let holder = old.server.session(1)?;
-    holder.run("BEGIN; LOCK pg_catalog.pg_policy")?;
+    holder.run("BEGIN; LOCK pg_catalog.pg_ts_template")?;
     let (moved, renamed) = Arena::both(
         || old.moves(&new, &[], false, &["was changed on the old side while its schema was read"]),
         || -> Result<()> {
             let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND backend_xmin IS NOT NULL
-                 AND query ~ 'pg_policy'";
+                 AND query ~ 'pg_ts_template'";
             let waited = until("pg_dump waits", Duration::from_secs(60), || {
                 Ok((admin.one(waits)? == "t").then_some(()))
             });
@@ -331,16 +333,17 @@ fn a_view_is_filled_with_what_its_owner_trusts(a: &Arena) -> Result<()> {
     let (old, new) = (Owned::new(a, "ctl-view-old")?, Owned::new(a, "ctl-view-new")?);
     old.server.session(1)?.run(
         "CREATE ROLE ctl_viewer; CREATE SCHEMA AUTHORIZATION ctl_viewer; SET ROLE ctl_viewer; SET search_path = ctl_viewer;
-         CREATE FUNCTION f(varchar) RETURNS text LANGUAGE sql AS 'SELECT lower($1)';
+         CREATE FUNCTION f(varchar) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower($1)';
          CREATE TABLE t(v varchar PRIMARY KEY); INSERT INTO t VALUES ('A'), ('B'); CREATE POLICY p ON t USING (v = 'A');
          ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
          CREATE MATERIALIZED VIEW v AS SELECT f(v) FROM t",
     )?;
     old.owner()?.run(
         "CREATE FUNCTION public.lower(varchar) RETURNS text LANGUAGE sql AS 'SELECT current_user::text';
-         CREATE FUNCTION public.own() RETURNS text LANGUAGE sql AS $$ SELECT lower('A'::varchar) $$;
+         CREATE FUNCTION public.own() RETURNS text IMMUTABLE LANGUAGE sql AS $$ SELECT lower('A'::varchar) $$;
          CREATE MATERIALIZED VIEW public.v AS SELECT own()",
     )?;
+    old.server.session(1)?.run("ALTER FUNCTION ctl_viewer.f OWNER TO CURRENT_USER; ALTER FUNCTION own OWNER TO CURRENT_USER")?;
     old.moves(&new, &[], true, &["follows"])?;
     old.moves(&new, &["--switch"], true, &["the database has moved"])?;
     let filled = new

@@ -13,13 +13,14 @@ const APPLIES_AS_OWNER: u32 = 16;
 /// A sentence for each object that calls a function of an ordinary role, or is such a role's and calls one that
 /// can do more than compute: `query_to_xml` runs any query. `pg_depend` does not know the server's own functions,
 /// so they are read from the stored expressions. Triggers count where they fire when rows are applied.
+/// Materialized views count whoever owns them, with all that they read: their functions could make any of these.
 /// Operators count wherever they are: the planner puts one in the place of its negator or commutator.
 /// So do overloads of a function that is called: the dump has its name, and the new side chooses anew.
 const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE NOT rolsuper), \
-     refreshed(view) AS (SELECT oid FROM pg_class WHERE relkind = 'm' AND relowner NOT IN (TABLE ordinary) \
-       UNION SELECT c.oid FROM refreshed JOIN pg_rewrite AS r ON r.ev_class = view \
-         JOIN pg_depend AS d ON d.classid = r.tableoid AND d.objid = r.oid \
-         JOIN pg_class AS c ON c.tableoid = d.refclassid AND c.oid = d.refobjid AND c.relkind = 'v'), \
+     refreshed(relation) AS (SELECT oid FROM pg_class WHERE relkind = 'm' \
+       UNION SELECT d.refobjid FROM refreshed JOIN (SELECT tableoid, oid, ev_class FROM pg_rewrite WHERE ev_type = '1' \
+           UNION ALL SELECT tableoid, oid, polrelid FROM pg_policy) AS part(class, object, relation) USING (relation) \
+         JOIN pg_depend AS d ON (d.classid, d.objid, d.refclassid) = (class, object, 'pg_class'::regclass)), \
      code(class, object, owner, tree) AS ( \
        SELECT o.tableoid, o.oid, coalesce(c.relowner, t.typowner), o.conbin::text FROM pg_constraint AS o \
          LEFT JOIN pg_class AS c ON c.oid = o.conrelid LEFT JOIN pg_type AS t ON t.oid = o.contypid \
@@ -38,9 +39,11 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
        UNION ALL SELECT tableoid, oid, NULL, ':funcid ' || evtfoid FROM pg_event_trigger WHERE evtenabled <> 'D' \
        UNION ALL SELECT c.tableoid, c.oid, c.relowner, r.ev_action::text \
          FROM pg_rewrite AS r JOIN pg_class AS c ON c.oid = r.ev_class \
-         WHERE c.oid IN (TABLE refreshed) \
+         WHERE c.oid IN (TABLE refreshed) AND r.ev_type = '1' \
+       UNION ALL SELECT p.tableoid, p.oid, c.relowner, p.polqual::text \
+         FROM pg_policy AS p JOIN pg_class AS c ON c.oid = p.polrelid WHERE c.oid IN (TABLE refreshed) \
        UNION ALL SELECT t.tableoid, t.oid, c.relowner, concat(':funcid ', t.tgfoid, ' ', t.tgqual) \
-         FROM pg_trigger AS t JOIN pg_class AS c ON c.oid = t.tgrelid WHERE t.tgenabled IN ('A', 'R') AND :triggers) \
+         FROM pg_trigger AS t JOIN pg_class AS c ON c.oid = t.tgrelid WHERE t.tgenabled IN ('A', 'R')) \
      SELECT DISTINCT translate(format('%s %s calls %s, as role %s has written', o.type, o.identity, p.oid::regprocedure, \
        (CASE WHEN p.proowner IN (TABLE ordinary) THEN p.proowner ELSE code.owner END)::regrole), E'\\n\\r', '  ') \
      FROM code CROSS JOIN regexp_matches(code.tree, ':(?:funcid|opfuncid|aggfnoid|winfnoid) ([0-9]+)', 'g') AS m(found) \
@@ -51,7 +54,10 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
      WHERE p.proowner IN (TABLE ordinary) OR code.owner IN (TABLE ordinary) AND NOT (p.provolatile = 'i' \
        OR p.provolatile = 's' AND p.oid < 16384 AND p.proname !~ '_to_xml|^current_setting$|^pg_' \
        OR p.proname = 'nextval' AND code.class IN ('pg_attrdef'::regclass, 'pg_type'::regclass) \
-       OR p.proname ~ '^(random|clock_timestamp|gen_random_uuid|uuid.*)$') ORDER BY 1";
+       OR p.proname ~ '^(random|clock_timestamp|gen_random_uuid|uuid.*)$') \
+     UNION SELECT format('view %s of role %s reads as who fills a materialized view', oid::regclass, relowner::regrole) \
+     FROM pg_class, pg_options_to_table(reloptions) WHERE oid IN (TABLE refreshed) AND relowner IN (TABLE ordinary) \
+       AND CASE option_name WHEN 'security_invoker' THEN option_value::bool END ORDER BY 1";
 
 /// What ordinary roles have made that a name in the dump may find in the place of the old side's.
 const PRESENT: &str = "SELECT translate(format('the new side has %s %s of role %s already', o.type, o.identity, \
@@ -153,17 +159,13 @@ pub(super) const PATH_OF_VIEW: &str = r#"SELECT set_config('search_path',
 pub(super) const ADVICE: &str = "what ordinary roles have written would run as a superuser; say --trust-owners if \
      these roles may become that";
 
-fn code(triggers: bool) -> String {
-    CODE.replace(":triggers", &triggers.to_string())
-}
-
 fn applies_as_superuser(side: &Node) -> Result<bool> {
     Ok(schema::major(side)? < APPLIES_AS_OWNER)
 }
 
 /// What would get a superuser's rights on the `new` side, of all that a session of the old one sees.
 pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
-    let mut found = old.ask(&code(applies_as_superuser(new)?))?.concat();
+    let mut found = old.ask(CODE)?.concat();
     // A role that is there already stays as it is, and gets the members and functions of its namesake.
     let (roles, powers) =
         (old.ask("SELECT rolname FROM pg_roles WHERE NOT rolsuper")?.concat(), old.ask(POWERS)?);
@@ -259,7 +261,7 @@ pub(super) fn may_follow(side: &Node, name: &str) -> Result<()> {
     if !applies_as_superuser(side)? {
         return Ok(());
     }
-    let found = side.ask(&code(true), &[]);
+    let found = side.ask(CODE, &[]);
     let found = found.with_context(|| format!("could not look at the {name} side"))?;
     refuse(&found.concat()).with_context(|| format!("on the {name} side"))
 }

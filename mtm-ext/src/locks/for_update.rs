@@ -170,6 +170,7 @@ unsafe extern "C-unwind" fn note(node: *mut pg_sys::LockRowsState) {
     // SAFETY: right after the node has returned a row: what it has locked for that is still in the
     // slots that it keeps for each table.
     unsafe {
+        row_wait::keep_row((*node).ps.lefttree);
         let marks = (*node).lr_arowMarks;
         for i in 0..pg_sys::list_length(marks) as usize {
             let mark = (*(*marks).elements.add(i)).ptr_value.cast::<pg_sys::ExecAuxRowMark>();

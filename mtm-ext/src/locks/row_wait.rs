@@ -75,6 +75,8 @@ struct Watched {
     changing: *mut pg_sys::ResultRelInfo,
     /// How many new rows had no value to ask for.
     unasked: u32,
+    /// While the server may yet skip the last row: how many were locked before it.
+    before_skippable: Option<u32>,
     /// Nobody is asked for further rows.
     enough: bool,
     /// Nor for further unique values.
@@ -181,6 +183,7 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
                 inserting: new_rows::Source::Insert,
                 changing: core::ptr::null_mut(),
                 unasked: 0,
+                before_skippable: None,
                 enough: false,
                 enough_values: false,
                 query: None,
@@ -199,9 +202,8 @@ unsafe extern "C-unwind" fn forget(plan: *mut c_void) {
 unsafe extern "C-unwind" fn next_row(plan: *mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot {
     // SAFETY: `watch_plan` has noted the server's function before it put this one in its place.
     unsafe {
-        let next = original(plan);
         loop {
-            let slot = next(plan);
+            let slot = advance(plan)(plan);
             if slot.is_null()
                 || u32::from((*slot).tts_flags) & pg_sys::TTS_FLAG_EMPTY != 0
                 || lock_rows(plan, slot)
@@ -220,9 +222,20 @@ fn with_watched<R>(
     WATCHED.with_borrow_mut(|all| all.iter_mut().rev().find(|w| w.plan == plan).map(body))
 }
 
+/// Frees the last row if it was skipped, as for a lock of this node. Returns the server's function for the next one.
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn original(plan: *mut pg_sys::PlanState) -> Execute {
-    with_watched(plan, |watched| watched.next).expect("a plan is watched as long as it is there")
+unsafe extern "C-unwind" fn advance(plan: *mut pg_sys::PlanState) -> Execute {
+    let known = with_watched(plan, |watched| (watched.next, watched.before_skippable.take()));
+    let (next, before) = known.expect("a plan is watched as long as it is there");
+    if let Some(had) = before {
+        (callbacks().free_rows)(had);
+    }
+    next
+}
+
+/// The server has locked the last row of this plan, and not skipped it.
+pub(super) fn keep_row(plan: *mut pg_sys::PlanState) {
+    with_watched(plan, |watched| watched.before_skippable = None);
 }
 
 /// Whether a row is to be handed over: `false` if another node has it and it is to be skipped.
@@ -384,6 +397,10 @@ unsafe fn lock_marked(
                 LockWaitPolicy::LockWaitBlock => Policy::Wait,
                 _ => Policy::Ask,
             };
+            if (*mark).waitPolicy == LockWaitPolicy::LockWaitSkip {
+                let had = (callbacks().rows_locked)();
+                with_watched(plan, |watched| _ = watched.before_skippable.get_or_insert(had));
+            }
             if lock_at(plan, (*mark).relation, place, || strength, policy) == Got::Busy {
                 if (*mark).waitPolicy == LockWaitPolicy::LockWaitSkip {
                     return false;

@@ -15,6 +15,7 @@ checks!("row_waits":
     rolled_back_savepoint_frees_its_rows,
     repeatable_read_is_refused_by_the_statement,
     lock_clauses_wait_skip_and_refuse,
+    skipped_rows_are_not_kept,
     lock_timeout_and_cancel_end_the_wait,
     one_of_a_deadlock_gives_way,
     deadlock_through_a_commit,
@@ -646,4 +647,19 @@ fn a_child_keeps_no_update_of_its_parent_waiting(a: &Arena) -> Result<()> {
     a.run(2, "SET lock_timeout = '5s'; UPDATE rw_namesake SET v = 1")?;
     child.run("COMMIT")?;
     a.expect("SELECT v FROM rw_namesake JOIN rw_naming USING (name)", "1")
+}
+
+/// Workers of one node skip each other's jobs. That uses up none of their 256 places.
+fn skipped_rows_are_not_kept(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE rw_jobs(id int PRIMARY KEY); INSERT INTO rw_jobs SELECT generate_series(1, 400)")?;
+    let take = "BEGIN; SELECT min(id) FROM (SELECT id FROM rw_jobs ORDER BY id LIMIT 100 FOR UPDATE SKIP LOCKED) AS taken";
+    let workers = [a.on(1)?, a.on(1)?, a.on(1)?, a.on(2)?];
+    for (worker, first) in workers.iter().zip(["1", "101", "201", "301"]) {
+        let got = worker.one(take)?;
+        ensure!(got == first, "from job {got} on instead of {first}");
+    }
+    workers[0].run("ROLLBACK")?;
+    let got = a.on(3)?.one(take)?;
+    ensure!(got == "1", "from job {got} on instead of the first");
+    Ok(())
 }

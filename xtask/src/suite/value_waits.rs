@@ -24,6 +24,7 @@ checks!("value_waits":
     a_key_that_a_trigger_changes,
     values_leave_places_for_an_upserts_rows,
     values_of_copy,
+    slots_of_a_counter,
 );
 
 /// The second statement waits for the first one's COMMIT; how it ends.
@@ -367,4 +368,17 @@ fn values_of_copy(a: &Arena) -> Result<()> {
         ],
     )?;
     passes(a, &copy("vw_titles(title)", "1001 2000"), &copy("vw_titles(title)", "2001 3000"))
+}
+
+/// What is made of a random number, or of a sequence's, need not be unique.
+fn slots_of_a_counter(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE vw_slots(slot int PRIMARY KEY, n int); CREATE SEQUENCE vw_turns")?;
+    for (slot, expected) in [("floor(random())", "2"), ("nextval('vw_turns') % 1", "3")] {
+        let count = format!(
+            "INSERT INTO vw_slots VALUES ({slot}, 1) ON CONFLICT (slot) DO UPDATE SET n = vw_slots.n + 1 RETURNING n"
+        );
+        let got = after(a, &count, &count)?;
+        ensure!(got == expected, "{slot}: {got}");
+    }
+    Ok(())
 }

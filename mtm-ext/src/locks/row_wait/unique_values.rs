@@ -5,22 +5,37 @@
 
 use crate::pg::parse::{bytes, elements, tag};
 use core::cell::Cell;
+use pgrx::pg_sys::CoercionForm::{COERCE_EXPLICIT_CAST, COERCE_IMPLICIT_CAST};
 use pgrx::pg_sys::{self, NodeTag};
 
 /// Functions that give such values, in whatever schema.
-const GENERATORS: [&[u8]; 11] = [
+const GENERATORS: [&[u8]; 10] = [
     b"nextval",
     // What a sequence has given to a row of this session, to which the new one belongs.
     b"currval",
     b"lastval",
     b"gen_random_uuid",
     b"gen_random_bytes",
-    b"random",
     b"uuidv4",
     b"uuidv7",
     b"uuid_generate_v1",
     b"uuid_generate_v1mc",
     b"uuid_generate_v4",
+];
+
+/// Functions and operators that keep such values apart, as casts do.
+const KEEPERS: [&[u8]; 11] = [
+    b"||",
+    b"+",
+    b"-",
+    b"*",
+    b"concat",
+    b"concat_ws",
+    b"format",
+    b"lpad",
+    b"to_char",
+    b"encode",
+    b"md5",
 ];
 
 /// So many parts of expressions are looked at for one value. A plan may reach them on more ways than can be walked, and
@@ -118,9 +133,16 @@ unsafe fn is_own(
             NodeTag::T_FuncExpr => {
                 let call = value.cast::<pg_sys::FuncExpr>();
                 let name = bytes(pg_sys::get_func_name((*call).funcid));
-                GENERATORS.contains(&&name[..]) || one_of((*call).args)
+                let is_cast =
+                    matches!((*call).funcformat, COERCE_EXPLICIT_CAST | COERCE_IMPLICIT_CAST);
+                GENERATORS.contains(&&name[..])
+                    || (is_cast || KEEPERS.contains(&&name[..])) && one_of((*call).args)
             }
-            NodeTag::T_OpExpr => one_of((*value.cast::<pg_sys::OpExpr>()).args),
+            NodeTag::T_OpExpr => {
+                let call = value.cast::<pg_sys::OpExpr>();
+                KEEPERS.contains(&&bytes(pg_sys::get_opname((*call).opno))[..])
+                    && one_of((*call).args)
+            }
             NodeTag::T_RelabelType => same((*value.cast::<pg_sys::RelabelType>()).arg),
             NodeTag::T_CoerceViaIO => same((*value.cast::<pg_sys::CoerceViaIO>()).arg),
             NodeTag::T_CoerceToDomain => same((*value.cast::<pg_sys::CoerceToDomain>()).arg),

@@ -25,6 +25,7 @@ checks!("value_waits":
     values_leave_places_for_an_upserts_rows,
     values_of_copy,
     slots_of_a_counter,
+    a_row_that_leaves_a_partial_index,
 );
 
 /// The second statement waits for the first one's COMMIT; how it ends.
@@ -380,5 +381,20 @@ fn slots_of_a_counter(a: &Arena) -> Result<()> {
         let got = after(a, &count, &count)?;
         ensure!(got == expected, "{slot}: {got}");
     }
+    Ok(())
+}
+
+/// As a job that is queued once only.
+fn a_row_that_leaves_a_partial_index(a: &Arena) -> Result<()> {
+    let queue = "INSERT INTO vw_queue(name) VALUES ('a') ON CONFLICT DO NOTHING RETURNING name";
+    a.run(
+        1,
+        &format!(
+            "CREATE TABLE vw_queue(id serial PRIMARY KEY, name text, queued bool DEFAULT true);
+             CREATE UNIQUE INDEX ON vw_queue (name) WHERE queued; {queue}"
+        ),
+    )?;
+    let got = after(a, "UPDATE vw_queue SET queued = false", queue)?;
+    ensure!(got == "a", "it was not queued again");
     Ok(())
 }

@@ -323,6 +323,10 @@ impl Target {
                 ONCONFLICT_UPDATE if !sets_no_key(state, info) => {
                     (Strength::Update, Strength::Update)
                 }
+                // Any update may take a row out of such an index.
+                ONCONFLICT_NOTHING if has_computed_index(info) => {
+                    (Strength::NoKeyUpdate, Strength::Share)
+                }
                 // It only has to stay.
                 ONCONFLICT_NOTHING => (Strength::NoKeyUpdate, Strength::KeyShare),
                 _ => (Strength::NoKeyUpdate, Strength::NoKeyUpdate),
@@ -507,5 +511,20 @@ unsafe fn asked_indexes(
         let mut all: Vec<_> = (0..(*info).ri_NumIndices as usize).filter_map(unique).collect();
         all.sort_unstable_by_key(|unique| unique.hash.name);
         all
+    }
+}
+
+/// Whether a table has a unique index with a predicate or an expression.
+///
+/// # Safety
+/// Its indexes are open.
+unsafe fn has_computed_index(info: *mut pg_sys::ResultRelInfo) -> bool {
+    // SAFETY: the caller's promise; there are so many.
+    unsafe {
+        (0..(*info).ri_NumIndices as usize)
+            .filter_map(|at| (*(*info).ri_IndexRelationInfo.add(at)).as_ref())
+            .any(|index| {
+                index.ii_Unique && !(index.ii_Predicate.is_null() && index.ii_Expressions.is_null())
+            })
     }
 }

@@ -413,9 +413,14 @@ fn no_grant_goes_to_a_namesake(a: &Arena) -> Result<()> {
     new.server.session(1)?.run(make)?;
     old.owner()?.run(&format!(
         "{make}; CREATE EXTENSION hstore; ALTER EXTENSION hstore ADD FUNCTION ctl_admin;
-         GRANT EXECUTE ON FUNCTION ctl_admin TO PUBLIC"
+         GRANT EXECUTE ON FUNCTION ctl_admin TO PUBLIC; CREATE SCHEMA ctl_closed; ALTER EXTENSION hstore ADD SCHEMA ctl_closed"
     ))?;
-    old.moves(&new, &[], false, &["rights on function public.ctl_admin()", "--trust-owners"])?;
+    old.moves(
+        &new,
+        &[],
+        false,
+        &["function public.ctl_admin()", "schema ctl_closed", "--trust-owners"],
+    )?;
     old.server.destroy()?;
     new.server.destroy()
 }

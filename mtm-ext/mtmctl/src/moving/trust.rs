@@ -101,20 +101,20 @@ const EXTENSIONS: &str = "SELECT translate(format('extension %I of role %I would
      FROM pg_extension AS e JOIN pg_roles AS r ON r.oid = e.extowner AND NOT r.rolsuper \
      WHERE e.extname NOT IN (SELECT name FROM pg_available_extension_versions GROUP BY 1 HAVING bool_and(superuser))";
 
-/// Ordinary roles' members of extensions with rights. A dump does not make them, and grants on whatever has their name.
-const MEMBERS: &str = "SELECT DISTINCT translate(format('rights on %s %s, which role %I has in extension %I, \
-       would be granted on its namesake', o.type, o.identity, r.rolname, e.extname), E'\\n\\r', '  ') \
-     FROM (SELECT tableoid, oid, proowner, proacl FROM pg_proc \
-       UNION ALL SELECT tableoid, oid, relowner, relacl FROM pg_class \
-       UNION ALL SELECT c.tableoid, c.oid, relowner, attacl FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid \
-       UNION ALL SELECT tableoid, oid, typowner, typacl FROM pg_type \
-       UNION ALL SELECT tableoid, oid, nspowner, nspacl FROM pg_namespace \
-       UNION ALL SELECT tableoid, oid, lanowner, lanacl FROM pg_language \
-       UNION ALL SELECT tableoid, oid, srvowner, srvacl FROM pg_foreign_server) AS made(class, object, owner, rights) \
+/// Ordinary roles' members of extensions. A dump does not make them: their grants, and what uses them, go to whatever has
+/// their name. A trusted language always belongs to who has created it.
+const MEMBERS: &str = "SELECT translate(format('%s %s, which role %I has in extension %I, \
+       would be taken for its namesake', o.type, o.identity, r.rolname, e.extname), E'\\n\\r', '  ') \
+     FROM (SELECT tableoid, oid, proowner FROM pg_proc \
+       UNION ALL SELECT tableoid, oid, relowner FROM pg_class \
+       UNION ALL SELECT tableoid, oid, typowner FROM pg_type WHERE typelem = 0 \
+       UNION ALL SELECT tableoid, oid, nspowner FROM pg_namespace \
+       UNION ALL SELECT tableoid, oid, lanowner FROM pg_language WHERE lanacl IS NOT NULL \
+       UNION ALL SELECT tableoid, oid, srvowner FROM pg_foreign_server) AS made(class, object, owner) \
      JOIN pg_roles AS r ON r.oid = owner AND NOT r.rolsuper \
      JOIN pg_depend AS d ON (d.classid, d.objid, d.deptype) = (class, object, 'e') \
      JOIN pg_extension AS e ON e.oid = d.refobjid CROSS JOIN pg_identify_object(class, object, 0) AS o \
-     WHERE rights IS NOT NULL ORDER BY 1";
+     ORDER BY 1";
 
 /// A sentence if a side's new sessions begin as another role. Ours say `SET ROLE NONE`, those of a subscription do not:
 /// policies would hide rows from its copy, and they and triggers could take the rights of who has logged in.

@@ -87,8 +87,10 @@ const POWERS: &str = "SELECT translate(format('role %I %s', r.rolname, power), E
      FROM pg_roles AS r CROSS JOIN LATERAL ( \
        VALUES (r.rolsuper, 'is a superuser'), (r.rolcreaterole, 'creates roles'), (r.rolcreatedb, 'creates databases'), \
          (r.rolbypassrls, 'passes policies'), (r.rolreplication, 'replicates') \
-       UNION ALL SELECT NOT r.rolsuper AND pg_has_role(r.oid, o.oid, 'MEMBER'), format('is a member of %I', o.rolname) \
-         FROM pg_roles AS o WHERE o.rolname <> 'pg_database_owner') AS powers(has, power) \
+       UNION ALL SELECT NOT r.rolsuper AND pg_has_role(r.oid, o.oid, how), format('%sis a member of %I', words, o.rolname) \
+         FROM pg_roles AS o, (VALUES ('MEMBER', ''), ('USAGE', 'with INHERIT '), ('MEMBER WITH ADMIN OPTION', 'with ADMIN '), \
+           (CASE WHEN current_setting('server_version_num')::int < 160000 THEN 'MEMBER' ELSE 'SET' END, 'with SET ')) AS w(how, words) \
+         WHERE o.rolname <> 'pg_database_owner' AND (words = '' OR o.oid <> r.oid)) AS powers(has, power) \
      WHERE has";
 
 /// How [`POWERS`] ends for the members of a role that owns something, or has rights.

@@ -6,6 +6,7 @@
 //! and nobody hears of its locks.
 
 use crate::locks::row_wait;
+use crate::locks::shared_rows::{is_shared, strength};
 use crate::pg::{compat, session, sys, xact};
 use crate::transaction::wal_records::LogRecord;
 use crate::transaction::{group_record, statement_hooks, writes_past_cluster};
@@ -14,7 +15,7 @@ use core::sync::atomic::{AtomicPtr, Ordering};
 use mtm_logrep::lock::RowLock;
 use mtm_logrep::row::Strength;
 use mtm_node::protocol::Protocol;
-use pgrx::pg_sys::{self, NodeTag, RowMarkType};
+use pgrx::pg_sys::{self, NodeTag};
 
 static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
 
@@ -188,29 +189,6 @@ unsafe extern "C-unwind" fn note(node: *mut pg_sys::LockRowsState) {
                 write(strength, (*mark).relation, slot);
             }
         }
-    }
-}
-
-#[allow(non_upper_case_globals, reason = "PostgreSQL's names")]
-pub(super) const fn strength(mark: RowMarkType::Type) -> Option<Strength> {
-    match mark {
-        RowMarkType::ROW_MARK_EXCLUSIVE => Some(Strength::Update),
-        RowMarkType::ROW_MARK_NOKEYEXCLUSIVE => Some(Strength::NoKeyUpdate),
-        RowMarkType::ROW_MARK_SHARE => Some(Strength::Share),
-        RowMarkType::ROW_MARK_KEYSHARE => Some(Strength::KeyShare),
-        _ => None,
-    }
-}
-
-/// Whether other nodes have the rows of this table, too.
-pub(super) unsafe fn is_shared(relation: pg_sys::Relation) -> bool {
-    // SAFETY: null or an open relation.
-    unsafe {
-        !relation.is_null()
-            && (*relation).rd_id.to_u32() >= pg_sys::FirstNormalObjectId
-            && (*(*relation).rd_rel).relkind as u8 == pg_sys::RELKIND_RELATION
-            && (*(*relation).rd_rel).relpersistence as u8 == pg_sys::RELPERSISTENCE_PERMANENT
-            && !crate::ddl::is_local((*relation).rd_id)
     }
 }
 

@@ -5,3 +5,4 @@ pub mod advisory;
 pub mod for_update;
 pub mod proxies;
 pub mod row_wait;
+mod shared_rows;

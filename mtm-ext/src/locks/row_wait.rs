@@ -8,23 +8,23 @@
 mod changed_values;
 mod check_options;
 pub mod copied_rows;
-mod index_hash;
+mod hashes;
 mod new_rows;
 mod optimistic;
 mod unique_values;
 
-use super::for_update;
+pub use hashes::hash_name;
+
+use super::shared_rows;
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::catalog::key_index;
+use crate::pg::compat;
 use crate::pg::parse::oids;
-use crate::pg::{compat, shmem};
 use core::cell::RefCell;
 use core::ffi::{CStr, c_int, c_void};
-use core::sync::atomic::Ordering;
+use hashes::{Hashed, add_value, hashed, name_of};
 use mtm_node::lock_manager::{Row, Strength};
-use pgrx::IntoDatum;
 use pgrx::pg_sys::{self, CmdType, LockTupleMode, LockWaitPolicy, NodeTag, Oid};
-use std::collections::BTreeMap;
 
 type Execute = unsafe extern "C-unwind" fn(*mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot;
 
@@ -37,9 +37,6 @@ enum Taker {
     /// A MERGE, which decides later whether it changes them.
     Merges,
 }
-
-/// How a column's values are hashed: by which function, and under which collation.
-type Hashed = (*mut pg_sys::FmgrInfo, Oid);
 
 /// How rows of a table are known.
 #[derive(Debug)]
@@ -85,12 +82,7 @@ struct Watched {
     query: Option<*mut pg_sys::QueryDesc>,
 }
 
-/// Of so many names a session remembers the hash.
-const MOST_HASHES: usize = 1024;
-
 thread_local! {
-    /// To compute one is a large part of a small statement.
-    static HASHES: RefCell<BTreeMap<Vec<u8>, u64>> = const { RefCell::new(BTreeMap::new()) };
     /// Plans that run in this session.
     static WATCHED: RefCell<Vec<Watched>> = const { RefCell::new(Vec::new()) };
 }
@@ -297,7 +289,7 @@ unsafe fn lock_changed(
         };
         let Some(info) = target.as_ref() else { return };
         let Some(place) = hidden(slot, i32::from(info.ri_RowIdAttNo)) else { return };
-        if !for_update::is_shared(info.ri_RelationDesc) {
+        if !shared_rows::is_shared(info.ri_RelationDesc) {
             return;
         }
         let updates = (*state).operation == CmdType::CMD_UPDATE;
@@ -382,7 +374,7 @@ unsafe fn lock_marked(
         for i in 0..pg_sys::list_length(marks) as usize {
             let aux = (*(*marks).elements.add(i)).ptr_value.cast::<pg_sys::ExecAuxRowMark>();
             let mark = (*aux).rowmark;
-            let how = for_update::strength((*mark).markType).map(|how| how as u8);
+            let how = shared_rows::strength((*mark).markType).map(|how| how as u8);
             let Some(strength) = how.and_then(Strength::from_number) else { continue };
             // A row of another partition, or of another side of a join that has none.
             let table = hidden(slot, i32::from((*aux).toidAttNo)).map(|oid| oid.value() as u32);
@@ -390,7 +382,7 @@ unsafe fn lock_marked(
                 continue;
             }
             let Some(place) = hidden(slot, i32::from((*aux).ctidAttNo)) else { continue };
-            if !for_update::is_shared((*mark).relation) {
+            if !shared_rows::is_shared((*mark).relation) {
                 continue;
             }
             let policy = match (*mark).waitPolicy {
@@ -535,23 +527,6 @@ unsafe fn hash_row(table: &Table, relation: pg_sys::Relation, place: pg_sys::Dat
     }
 }
 
-/// Adds a value to the hash of those before it; `None` is null.
-///
-/// # Safety
-/// The value is one of this column.
-unsafe fn add_value(
-    before: u64,
-    (function, collation): Hashed,
-    value: Option<pg_sys::Datum>,
-) -> u64 {
-    let hash = value.map_or(0, |value| {
-        let seed = pg_sys::Datum::from(0u64);
-        // SAFETY: the caller's promise; an entry of the type cache.
-        unsafe { pg_sys::FunctionCall2Coll(function, collation, value, seed) }.value() as u64
-    });
-    (before.rotate_left(5) ^ hash).wrapping_mul(0x9E37_79B9_7F4A_7C15)
-}
-
 /// # Safety
 /// The table is open, and the state is that of a query that runs.
 unsafe fn describe(state: *mut pg_sys::EState, relation: pg_sys::Relation) -> Table {
@@ -568,57 +543,6 @@ unsafe fn describe(state: *mut pg_sys::EState, relation: pg_sys::Relation) -> Ta
             false => (columns_of(relation, index).unwrap_or_default(), None),
         };
         Table { relid, name, key, is_keyless, unique, slot }
-    }
-}
-
-/// The name of a table or an index, by a hash that is the same on all nodes.
-///
-/// # Safety
-/// It is open.
-unsafe fn name_of(relation: pg_sys::Relation) -> u64 {
-    // SAFETY: the caller's promise.
-    unsafe {
-        let name = CStr::from_ptr((*(*relation).rd_rel).relname.data.as_ptr());
-        let schema = crate::rows::schema_name((*(*relation).rd_rel).relnamespace);
-        hash_name(&schema, name.to_bytes())
-    }
-}
-
-/// What nodes call a table when they ask each other for its rows. Users choose the names of their tables, and who
-/// found one with the hash of another table's would lock that one's rows. So it is a hash for which that cannot be
-/// computed: nodes share no secret that a simpler one could begin with.
-pub fn hash_name(schema: &[u8], name: &[u8]) -> u64 {
-    let cluster = shmem::header().cluster_id.load(Ordering::Relaxed).to_be_bytes();
-    let text = [&cluster[..], schema, b"\0", name].concat();
-    if let Some(hash) = HASHES.with_borrow(|known| known.get(&text).copied()) {
-        return hash;
-    }
-    // SAFETY: the server's function with its one argument, a `bytea`, as its result is.
-    let hash: Option<Vec<u8>> =
-        unsafe { pgrx::direct_function_call(pg_sys::sha256_bytea, &[text[..].into_datum()]) };
-    let hash = hash.expect("every text has a hash");
-    let hash = u64::from_be_bytes(*hash.first_chunk().expect("a hash of 32 bytes"));
-    HASHES.with_borrow_mut(|known| {
-        if known.len() >= MOST_HASHES {
-            known.clear();
-        }
-        known.insert(text, hash);
-    });
-    hash
-}
-
-/// How values of this type are hashed; `None` if they cannot be.
-///
-/// # Safety
-/// The type exists.
-unsafe fn hashed(of: Oid, collation: Oid) -> Option<Hashed> {
-    let flags = pg_sys::TYPECACHE_HASH_EXTENDED_PROC_FINFO as c_int;
-    // SAFETY: the caller's promise. Entries of the type cache live as long as the process.
-    unsafe {
-        let known = pg_sys::lookup_type_cache(of, flags).as_mut()?;
-        let function = &raw mut known.hash_extended_proc_finfo;
-        // An enum's hash is that of its values' OIDs, which are the same on all nodes (specs/adr/0301).
-        ((*function).fn_oid != pg_sys::InvalidOid).then_some((function, collation))
     }
 }
 

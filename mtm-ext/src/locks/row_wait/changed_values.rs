@@ -5,7 +5,7 @@
 
 use super::new_rows::{self, Source};
 use super::{Policy, Strength, check_options, compat, hidden, lock_at, with_watched};
-use crate::locks::for_update;
+use crate::locks::shared_rows;
 use crate::pg::parse::elements;
 use core::ffi::c_int;
 use pgrx::pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY as KEY;
@@ -381,7 +381,7 @@ pub(super) unsafe fn watch_merge(
     unsafe {
         for at in 0..(*state).mt_nrels as usize {
             let info = (*state).resultRelInfo.add(at);
-            let is_shared = for_update::is_shared((*info).ri_RelationDesc);
+            let is_shared = shared_rows::is_shared((*info).ri_RelationDesc);
             let lists = compat::merge_actions(info).into_iter();
             for action in lists.flat_map(|list| elements::<pg_sys::MergeActionState>(list)) {
                 let kind = match (*(*action).mas_action).commandType {
@@ -462,7 +462,7 @@ unsafe extern "C-unwind" fn projected(projection: *mut pg_sys::ExprState) {
         pg_sys::ExecStoreVirtualTuple(new);
         if (*action).commandType == CmdType::CMD_INSERT {
             new_rows::expect(state, new, Source::Merge((*action).targetList));
-        } else if for_update::is_shared((*info).ri_RelationDesc)
+        } else if shared_rows::is_shared((*info).ri_RelationDesc)
             && slots(plan, state, info).is_some()
         {
             expect_moved(state, info, (*info).ri_oldTupleSlot, new);

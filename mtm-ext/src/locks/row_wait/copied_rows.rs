@@ -3,10 +3,10 @@
 //! COPY has neither a plan nor checks of policies. But each process has its own list of an index's functions, in which
 //! ours takes the place of the one that inserts. If the server makes that list anew meanwhile, the votes decide.
 
-use super::index_hash::IndexHash;
+use super::hashes::IndexHash;
 use super::new_rows::{MOST_NEW, is_unique, places};
 use super::{Row, Strength, callbacks, name_of, unique_values};
-use crate::locks::for_update;
+use crate::locks::shared_rows;
 use crate::pg::callbacks::Policy;
 use crate::pg::parse::{elements, look_up, oids, tag};
 use crate::pg::{next_hook, sys};
@@ -129,7 +129,7 @@ unsafe fn watch(
     // SAFETY: the caller's promise. The list has names of columns. An index's functions are a copy that belongs to its
     // entry in this process's cache.
     unsafe {
-        if !for_update::is_shared(table) {
+        if !shared_rows::is_shared(table) {
             return watched;
         }
         let names = elements::<pg_sys::String>(copy.attlist).into_iter();

@@ -2,12 +2,12 @@
 //!
 //! The plan tells which table gets a row, and [`check_options`] what has become of it when it is stored.
 
-use super::index_hash::IndexHash;
+use super::hashes::IndexHash;
 use super::{
     Row, Strength, callbacks, changed_values, check_options, compat, name_of, row_at, sets_no_key,
     unique_values, with_watched,
 };
-use crate::locks::for_update;
+use crate::locks::shared_rows;
 use crate::pg::callbacks::{Got, Policy};
 use crate::pg::parse::oids;
 use core::ffi::c_int;
@@ -76,7 +76,7 @@ pub(super) unsafe fn may_meet_others(state: *mut pg_sys::ModifyTableState) -> bo
         let about = &*(*relation).rd_rel;
         let is_partitioned = about.relkind as u8 == pg_sys::RELKIND_PARTITIONED_TABLE;
         is_partitioned
-            || about.relhasindex && for_update::is_shared(relation) && has_asked_index(state)
+            || about.relhasindex && shared_rows::is_shared(relation) && has_asked_index(state)
     }
 }
 
@@ -180,7 +180,7 @@ pub(super) unsafe fn expect(
             routing if routing.is_null() => named,
             routing => compat::ExecFindPartition(state, named, routing, slot, estate),
         };
-        if !for_update::is_shared((*info).ri_RelationDesc) {
+        if !shared_rows::is_shared((*info).ri_RelationDesc) {
             return note(state, None);
         }
         let kind = match source {

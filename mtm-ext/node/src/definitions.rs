@@ -266,7 +266,10 @@ fn literal(text: &str) -> String {
 fn for_any_session(statement: &str) -> String {
     // psql goes on after an error, and so with another role's table that has got this name first.
     let needs_own_table = statement.contains(".mtm_order_");
-    if is_advice(statement) || !statement.contains('\\') && !needs_own_table {
+    // psql takes the upper bound of a slice for a variable, if it has one of that name.
+    let has_slice =
+        statement.split_once('[').is_some_and(|(_, rest)| rest.replace("::", "").contains(':'));
+    if is_advice(statement) || !statement.contains('\\') && !needs_own_table && !has_slice {
         return statement.to_owned();
     }
     let block = format!(
@@ -603,6 +606,7 @@ mod tests {
             for_any_session(r"CREATE TABLE t PARTITION OF p FOR VALUES IN ('\')")
                 .starts_with("DO E'")
         );
+        assert!(for_any_session(r#"CREATE INDEX ON t ((a[:"PORT"]))"#).starts_with("DO "));
         assert_eq!(for_any_session(r"-- \"), r"-- \");
     }
 

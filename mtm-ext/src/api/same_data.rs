@@ -103,7 +103,7 @@ fn compare_definitions(
             let repair = &what.repair;
             // That server may not have the function yet that lends a statement its owner's rights.
             let is_plain = !definitions::is_advice(repair) && what.for_owner().is_none();
-            if repair.len() <= SHORT && !repair.contains('\n') && is_plain {
+            if repair.len() <= SHORT && !repair.contains(['\n', '[']) && is_plain {
                 line += &format!("; mended there with {repair}");
             }
             found.lines.push(line);

@@ -28,6 +28,7 @@ checks!("mtmctl_rights":
     no_grant_goes_to_a_namesake,
     rows_are_not_copied_as_a_stored_role,
     no_view_is_filled_with_the_movers_keys,
+    no_slice_is_taken_for_a_variable,
 );
 
 /// Tells the server's log when it has a superuser's rights, or can get them.
@@ -483,6 +484,21 @@ fn no_view_is_filled_with_the_movers_keys(a: &Arena) -> Result<()> {
             &["public.ctl_far could log in", "role ctl_owner"],
         )?,
     };
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// psql has a variable of the first schema's name, whose value is the second one's.
+fn no_slice_is_taken_for_a_variable(a: &Arena) -> Result<()> {
+    let (old, new) = (Owned::new(a, "ctl-slice-old")?, Owned::new(a, "ctl-slice-new")?);
+    old.owner()?.run(&format!(
+        r#"{WITNESS}; CREATE SCHEMA "ENCODING"; CREATE SCHEMA "UTF8"; CREATE EXTENSION fuzzystrmatch SCHEMA "ENCODING";
+         CREATE FUNCTION "UTF8".levenshtein(text, text) RETURNS int IMMUTABLE RETURN witness()::int;
+         CREATE TABLE ctl_sliced(a int[]) PARTITION BY LIST ((a[:"ENCODING".levenshtein('a', 'b')] IS NULL))"#
+    ))?;
+    let moved = old.moves(&new, &[], true, &["follows"]);
+    new.nothing_ran("move")?;
+    moved?;
     old.server.destroy()?;
     new.server.destroy()
 }

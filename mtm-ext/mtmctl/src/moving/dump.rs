@@ -74,6 +74,35 @@ fn wanted(list: &str) -> String {
     list.lines().filter(is_wanted).flat_map(|line| [line, "\n"]).collect()
 }
 
+/// A dump in which psql finds none of its variables. The server writes a slice as `a[:"ENCODING".f()]`, of which psql
+/// would make the call of another function. `pg_dump` doubles quotes in all literals, and writes comments with `--` only.
+pub(super) fn for_psql(dump: &str) -> String {
+    let (mut script, mut rest) = (String::with_capacity(dump.len()), dump);
+    while let Some(at) = rest.find(['\'', '"', '$', '-', ':']) {
+        let token = &rest[at..];
+        let until = |from: usize, end: &str| {
+            token[from..].find(end).map_or(token.len(), |at| from + at + end.len())
+        };
+        let length = match token.as_bytes() {
+            [b'\'' | b'"', ..] => until(1, &token[..1]),
+            [b'-', b'-', ..] => until(2, "\n"),
+            [b':', b':', ..] => 2,
+            // Otherwise a parameter; names with this sign have quotes.
+            [b'$', next, ..] if !next.is_ascii_digit() => {
+                let quote = &token[..until(1, "$")];
+                until(quote.len(), quote)
+            }
+            _ => 1,
+        };
+        script.push_str(&rest[..at + length]);
+        if &token[..length] == ":" {
+            script.push(' ');
+        }
+        rest = &token[length..];
+    }
+    script + rest
+}
+
 /// The text that a program writes when it reads `input`.
 pub(super) fn text(command: Command, input: &[u8]) -> Result<String> {
     String::from_utf8(output(command, input)?).context("a dump is no UTF-8")
@@ -96,6 +125,21 @@ fn output(mut command: Command, input: &[u8]) -> Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_colons_of_slices_change() {
+        for before in [
+            "-- it's: a\n",
+            r"'a'':b\\'",
+            r#""a"":'b""#,
+            "$_$ $$ ':a $_$",
+            "$$:a$$",
+            "$1::int - $2",
+        ] {
+            let slice = for_psql(&format!("{before} a[x:\"PORT\"]"));
+            assert_eq!(slice, format!("{before} a[x: \"PORT\"]"));
+        }
+    }
 
     #[test]
     fn versions_are_read() {

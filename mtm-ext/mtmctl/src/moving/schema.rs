@@ -114,6 +114,7 @@ fn load_with(sides: &Sides, programs: &Path) -> Result<()> {
     } else {
         dump::text(dump, &[])?
     };
+    let dump = dump::for_psql(&dump);
     let later = indexes::put_off(&mut looks)?;
     let mut first = String::new();
     if !sides.trusted {

@@ -322,6 +322,13 @@ fn nothing_takes_the_place_of_what_moves(a: &Arena) -> Result<()> {
     for side in [&old, &new] {
         ensure!(side.server.session(1)?.one(may)? == "f", "default privileges reach mtm_move");
     }
+    here.run("CREATE EXTENSION hstore; CREATE SEQUENCE ctl_hidden; ALTER EXTENSION hstore ADD SEQUENCE ctl_hidden")?;
+    there.run("CREATE EXTENSION hstore")?;
+    old.moves(&new, &[], false, &["sequence public.ctl_hidden"])?;
+    here.run("ALTER EXTENSION hstore DROP SEQUENCE ctl_hidden; DROP SEQUENCE ctl_hidden")?;
+    admin.run("ALTER TABLE ctl_secret OWNER TO ctl_owner")?;
+    old.moves(&new, &[], false, &["old side: public.ctl_secret belongs to ctl_owner"])?;
+    admin.run("ALTER TABLE ctl_secret OWNER TO CURRENT_USER")?;
     there.run("DROP TABLE ctl_secret; CREATE TABLE ctl_secret(id int PRIMARY KEY)")?;
     old.moves(&new, &[], false, &["public.ctl_secret belongs to ctl_owner"])?;
     ensure!(there.one("SELECT count(*) FROM ctl_secret")? == "0", "he reads another role's rows");

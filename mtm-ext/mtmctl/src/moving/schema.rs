@@ -160,7 +160,8 @@ pub(super) fn compare(sides: &Sides, expected: &[String]) -> Result<()> {
     if sides.trusted { Ok(()) } else { trust::same_owners(sides) }
 }
 
-fn differences(old: &BTreeSet<String>, new: &BTreeSet<String>) -> Vec<String> {
+/// The lines that only one side has, each with its side.
+pub(super) fn differences(old: &BTreeSet<String>, new: &BTreeSet<String>) -> Vec<String> {
     let only_old = old.difference(new).map(|line| format!("only on the old side: {line}"));
     let only_new = new.difference(old).map(|line| format!("only on the new side: {line}"));
     only_old.chain(only_new).collect()

@@ -77,10 +77,10 @@ const VERSIONS: &str = "SELECT concat_ws(' ', class, object, version) FROM ( \
        UNION ALL SELECT tableoid, oid, xmin, typnamespace FROM pg_type) AS named(class, object, version, schema) \
      JOIN pg_namespace AS n ON n.oid = schema WHERE object >= 16384 AND n.nspname !~ '^pg_t'";
 
-/// Who reads rows that come to a table, unless he could anyway.
+/// Who reads and writes the rows of a table, unless he could anyway.
 const OWNERS: &str = "SELECT translate(format('%I.%I belongs to %I', n.nspname, c.relname, r.rolname), E'\\n\\r', '  ') \
      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace JOIN pg_roles AS r ON r.oid = c.relowner \
-     WHERE c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND NOT r.rolsuper";
+     WHERE c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND NOT r.rolsuper AND n.nspname <> 'mtm_move'";
 
 /// What a role may do beyond its privileges.
 const POWERS: &str = "SELECT translate(format('role %I %s', r.rolname, power), E'\\n\\r', '  '), r.rolname \
@@ -224,15 +224,17 @@ pub(super) fn names_have_stayed(looked: &mut Session, old: &Node) -> Result<()> 
 }
 
 /// # Errors
-/// When rows would come to a table of an ordinary role that has no such table on the old side.
+/// When rows would come to a table that has another owner than on the old side. A table that its owner has put into an
+/// extension since goes on being published, and is compared with nothing.
 pub(super) fn same_owners(sides: &Sides) -> Result<()> {
-    let old: BTreeSet<String> = sides.old.ask(OWNERS, &[])?.into_iter().flatten().collect();
-    let mut others =
-        sides.new.ask(&format!("{OWNERS} AND r.rolname <> current_user"), &[])?.concat();
-    others.retain(|table| !old.contains(table));
+    refuse(&sides.old.ask(MEMBERS, &[])?.concat())?;
+    let of = |side: &Node| -> Result<BTreeSet<String>> {
+        Ok(side.ask(OWNERS, &[])?.into_iter().flatten().collect())
+    };
+    let others = schema::differences(&of(&sides.old)?, &of(&sides.new)?);
     ensure!(
         others.is_empty(),
-        "tables have other owners on the new side, who would read their rows; give both the same, or say \
+        "tables have different owners, who would read or write each other's rows; give both the same, or say \
          --trust-owners:\n  {}",
         others.join("\n  ")
     );

@@ -155,7 +155,8 @@ const SETTINGS: &str = "-c search_path=pg_catalog,pg_temp -c role=none \
     -c gin_fuzzy_search_limit=0 -c local_preload_libraries= -c default_transaction_isolation=read\\ committed \
     -c default_transaction_read_only=off -c default_transaction_deferrable=off \
     -c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 \
-    -c exit_on_error=off -c idle_session_timeout=0 -c wal_sender_timeout=0 -c tcp_user_timeout=0";
+    -c exit_on_error=off -c idle_session_timeout=0 -c wal_sender_timeout=0 -c tcp_user_timeout=0 \
+    -c log_parameter_max_length_on_error=0";
 
 /// The keyword `options` for a session of ours: what the connection string has, what every such session
 /// needs, and what this one wants.
@@ -411,9 +412,35 @@ impl Conn {
     /// # Errors
     /// When the connection is broken.
     pub fn send(&mut self, sql: &str) -> Result<(), ConnError> {
+        self.send_with(sql, &[])
+    }
+
+    /// The same with values for `$1` and so on.
+    ///
+    /// # Errors
+    /// When the connection breaks.
+    pub fn send_with(&mut self, sql: &str, params: &[&str]) -> Result<(), ConnError> {
         let sql = self.marked(sql)?;
-        // SAFETY: an open connection; libpq copies the text.
-        if unsafe { pq::PQsendQuery(self.raw, sql.as_ptr()) } == 0 {
+        let params = params.iter().map(|p| c(p)).collect::<Result<Vec<_>, _>>()?;
+        let pointers: Vec<_> = params.iter().map(|p| p.as_ptr()).collect();
+        // SAFETY: strings outlive the call, which copies them.
+        let sent = unsafe {
+            if params.is_empty() {
+                pq::PQsendQuery(self.raw, sql.as_ptr())
+            } else {
+                pq::PQsendQueryParams(
+                    self.raw,
+                    sql.as_ptr(),
+                    params.len() as i32,
+                    core::ptr::null(),
+                    pointers.as_ptr(),
+                    core::ptr::null(),
+                    core::ptr::null(),
+                    0,
+                )
+            }
+        };
+        if sent == 0 {
             return Err(self.error());
         }
         Ok(())
@@ -463,29 +490,7 @@ impl Conn {
     /// # Errors
     /// When the connection breaks or the server refuses.
     pub fn query(&mut self, sql: &str, params: &[&str]) -> Result<Rows, ConnError> {
-        let sql = self.marked(sql)?;
-        let params = params.iter().map(|p| c(p)).collect::<Result<Vec<_>, _>>()?;
-        let pointers: Vec<_> = params.iter().map(|p| p.as_ptr()).collect();
-        // SAFETY: strings outlive the call, which copies them.
-        let sent = unsafe {
-            if params.is_empty() {
-                pq::PQsendQuery(self.raw, sql.as_ptr())
-            } else {
-                pq::PQsendQueryParams(
-                    self.raw,
-                    sql.as_ptr(),
-                    params.len() as i32,
-                    core::ptr::null(),
-                    pointers.as_ptr(),
-                    core::ptr::null(),
-                    core::ptr::null(),
-                    0,
-                )
-            }
-        };
-        if sent == 0 {
-            return Err(self.error());
-        }
+        self.send_with(sql, params)?;
         let mut rows = Vec::new();
         let mut failure = None;
         while let Some(result) = self.next_result()? {

@@ -14,6 +14,7 @@ checks!("role_settings":
     of_superusers_are_not_lent,
     of_the_database_are_withdrawn,
     no_owner_hides_the_health,
+    no_query_text_shows_them,
 );
 
 /// Has a function of this role called in each kind of process. It fails where a condition does not hold.
@@ -131,4 +132,16 @@ fn no_owner_hides_the_health(a: &Arena) -> Result<()> {
     let seen = seen?;
     ensure!(seen.starts_with('1') && !seen.contains("it "), "{seen}");
     Ok(())
+}
+
+/// Among those that travel with a statement are some that only superusers may read.
+fn no_query_text_shows_them(a: &Arena) -> Result<()> {
+    owner(a, "rs_curious")?;
+    a.run(1, "ALTER ROLE rs_curious SET rs.secret = 'hidden'")?;
+    holds_everywhere(
+        a,
+        "rs_curious",
+        "coalesce(current_query(), '') !~ encode('hidden', 'hex')",
+        true,
+    )
 }

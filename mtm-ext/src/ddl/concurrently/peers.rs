@@ -71,13 +71,13 @@ impl Peers {
         peers
     }
 
-    /// The call that does the step.
-    fn call(&self) -> String {
-        let mut call = "CALL pg_temp.mtm_index_step(pg_catalog.decode('".to_owned();
+    /// The step as a `bytea`. It has the session's settings, so it is no part of a text that `current_query()` shows.
+    fn argument(&self) -> String {
+        let mut argument = "\\x".to_owned();
         for byte in self.step.iter().flat_map(|step| Message::Statement(step.clone()).encode()) {
-            let _ = write!(call, "{byte:02x}");
+            let _ = write!(argument, "{byte:02x}");
         }
-        call + "', 'hex'))"
+        argument
     }
 
     /// Members without a session, because they were lost or have come back, begin now.
@@ -108,7 +108,7 @@ impl Peers {
         // It counts for the waits there as it does for those here.
         let limit = sqlrun::setting(c"lock_timeout");
         conn.query("SELECT pg_catalog.set_config('lock_timeout', $1, false)", &[&limit])?;
-        conn.send(&self.call())?;
+        conn.send_with("CALL pg_temp.mtm_index_step($1)", &[&self.argument()])?;
         Ok(Session { node, conn, done: false })
     }
 

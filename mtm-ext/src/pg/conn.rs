@@ -5,6 +5,7 @@
 
 use super::dns::{self, Lookup, Way};
 use super::proc::{self, Interest};
+use core::fmt::Write;
 use core::sync::atomic::{AtomicU64, Ordering};
 use pq_sys as pq;
 use std::ffi::{CStr, CString};
@@ -143,6 +144,14 @@ pub fn without_password(conninfo: &str) -> String {
     };
     let options = options(conninfo).unwrap_or_default();
     options.into_iter().filter_map(shown).collect::<Vec<_>>().join(" ")
+}
+
+/// Bytes as the text of a parameter of type `bytea`.
+pub fn bytea(bytes: &[u8]) -> String {
+    bytes.iter().fold("\\x".to_owned(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
 }
 
 /// Settings of every session of a node on another server. The owner of a database, and a role for itself, can

@@ -143,5 +143,8 @@ fn no_query_text_shows_them(a: &Arena) -> Result<()> {
         "rs_curious",
         "coalesce(current_query(), '') !~ encode('hidden', 'hex')",
         true,
-    )
+    )?;
+    a.on(1)?
+        .run("SET search_path = hidden; SELECT mtm.check_query('SELECT rs_curious.holds(1)')")?;
+    Ok(())
 }

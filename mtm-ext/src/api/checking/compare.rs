@@ -200,7 +200,7 @@ pub fn definitions(
 ) -> Result<Vec<Finding>, Failure> {
     let nodes: Vec<NodeId> = sessions.0.iter().map(|session| session.node).collect();
     let mut answers = Vec::new();
-    for (node, answer) in nodes.iter().zip(ask_each(&mut sessions.0, &table.lock())) {
+    for (node, answer) in nodes.iter().zip(ask_each(&mut sessions.0, &table.lock(), &[])) {
         answers.push(match answer {
             Ok(rows) => rows.into_iter().next().map(take::<4>),
             Err(error) if is_gone(&error) => None,

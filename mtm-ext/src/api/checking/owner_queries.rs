@@ -119,7 +119,7 @@ impl Sessions {
             Err(ConnError::Server { sqlstate, .. }) => matches!(&sqlstate[..], "08P01" | "42883"),
             _ => false,
         };
-        let answers = nodes.into_iter().zip(ask_each(&mut self.0, &ask));
+        let answers = nodes.into_iter().zip(ask_each(&mut self.0, &ask, &[]));
         answers.filter(|(_, answer)| is_older(answer)).map(|(node, _)| node).collect()
     }
 

@@ -1,6 +1,6 @@
 //! `mtm.check_query()`: the same query on all nodes, and the first difference between the results.
 
-use super::sessions::{Sessions, fail, may_begin_anew};
+use super::sessions::{Sessions, ask_with, fail, may_begin_anew};
 use super::{owner_queries, snapshots};
 use crate::api::{require_preload, require_superuser};
 use crate::ddl;
@@ -12,7 +12,6 @@ use mtm_core::NodeId;
 use mtm_logrep::ddl::{Flags, Message, Rows as Shipped};
 use pgrx::prelude::*;
 use std::cell::RefCell;
-use std::fmt::Write;
 
 thread_local! {
     /// The query whose results this session reads for another node.
@@ -110,15 +109,12 @@ fn check_query(query_text: &[u8]) -> bool {
 /// Opens the query on new snapshots. A schema change that waits on one node for us, and for which we wait on
 /// another, goes first.
 fn open(statement: &[u8]) -> (Sessions, Vec<String>) {
-    let hex = statement.iter().fold(String::new(), |mut hex, byte| {
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    });
-    let open = format!("SELECT mtm.open_query(pg_catalog.decode('{hex}', 'hex'))");
+    // It has the session's settings, which `current_query()` is not to show.
+    let statement = crate::pg::conn::bytea(statement);
     let start = proc::now();
     loop {
         let mut sessions = snapshots::take();
-        match sessions.ask(&open) {
+        match ask_with(&mut sessions.0, "SELECT mtm.open_query($1)", &[&statement]) {
             Ok(names) => return (sessions, texts(names)),
             Err(failure) if may_begin_anew(&failure, start) => {}
             Err(failure) => fail(&failure),

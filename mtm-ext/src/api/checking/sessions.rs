@@ -77,15 +77,32 @@ impl Sessions {
 /// # Errors
 /// With the first node that does not answer as it should. All have answered then.
 pub fn ask(sessions: &mut [Session], sql: &str) -> Result<Vec<Rows>, Failure> {
+    ask_with(sessions, sql, &[])
+}
+
+/// The same with values for `$1` and so on.
+///
+/// # Errors
+/// As [`ask`].
+pub fn ask_with(
+    sessions: &mut [Session],
+    sql: &str,
+    params: &[&str],
+) -> Result<Vec<Rows>, Failure> {
     let nodes: Vec<NodeId> = sessions.iter().map(|session| session.node).collect();
-    let answers = ask_each(sessions, sql);
+    let answers = ask_each(sessions, sql, params);
     nodes.into_iter().zip(answers).map(|(node, answer)| answer.map_err(|e| (node, e))).collect()
 }
 
 /// The same; returns what each of them says.
-pub fn ask_each(sessions: &mut [Session], sql: &str) -> Vec<Result<Rows, ConnError>> {
+pub fn ask_each(
+    sessions: &mut [Session],
+    sql: &str,
+    params: &[&str],
+) -> Vec<Result<Rows, ConnError>> {
     let mut watch = Watch::new(sessions.iter().map(|session| session.node).collect());
-    let sent: Vec<_> = sessions.iter_mut().map(|session| session.conn.send(sql)).collect();
+    let sent: Vec<_> =
+        sessions.iter_mut().map(|session| session.conn.send_with(sql, params)).collect();
     let hear = |(session, sent): (&mut Session, Result<(), ConnError>)| {
         sent.and_then(|()| session.conn.hear(|| watch.look()))
     };
@@ -98,7 +115,7 @@ impl Session {
     /// # Errors
     /// When it does not answer as it should.
     pub fn ask(&mut self, sql: &str) -> Result<Rows, Failure> {
-        let answer = ask_each(core::slice::from_mut(self), sql).remove(0);
+        let answer = ask_each(core::slice::from_mut(self), sql, &[]).remove(0);
         answer.map_err(|error| (self.node, error))
     }
 }

@@ -5,7 +5,6 @@ use crate::pg::conn::{Answer, Conn, ConnError};
 use crate::pg::proc::{self, Interest};
 use crate::pg::{bgworker, lockwait, session, shmem, sqlrun};
 use crate::{guc, report};
-use core::fmt::Write;
 use mtm_core::{Instant, NodeId, NodeSet};
 use mtm_logrep::ddl::{Message, Statement};
 use pgrx::{PgSqlErrorCode, pg_sys};
@@ -73,11 +72,8 @@ impl Peers {
 
     /// The step as a `bytea`. It has the session's settings, so it is no part of a text that `current_query()` shows.
     fn argument(&self) -> String {
-        let mut argument = "\\x".to_owned();
-        for byte in self.step.iter().flat_map(|step| Message::Statement(step.clone()).encode()) {
-            let _ = write!(argument, "{byte:02x}");
-        }
-        argument
+        let step = self.step.iter().flat_map(|step| Message::Statement(step.clone()).encode());
+        crate::pg::conn::bytea(&step.collect::<Vec<u8>>())
     }
 
     /// Members without a session, because they were lost or have come back, begin now.

@@ -39,6 +39,8 @@ pub static STATEMENT_RETRIES: GucSetting<i32> = GucSetting::<i32>::new(5);
 pub static EARLY_DECISIONS: GucSetting<bool> = GucSetting::<bool>::new(true);
 /// Wait for rows that transactions of other nodes have changed or locked.
 pub static ROW_LOCKS: GucSetting<bool> = GucSetting::<bool>::new(true);
+/// For so many rows of one transaction they do (specs/adr/0317).
+pub static MAX_ROW_LOCKS: GucSetting<i32> = GucSetting::<i32>::new(100_000);
 /// Advisory locks hold on all nodes.
 pub static ADVISORY_LOCKS: GucSetting<bool> = GucSetting::<bool>::new(true);
 /// Sessions of all nodes hear what is sent with NOTIFY (specs/adr/0307).
@@ -150,6 +152,16 @@ pub fn init() {
         0,
         100,
         GucContext::Userset,
+        GucFlags::default(),
+    );
+    GucRegistry::define_int_guc(
+        c"multimaster.max_row_locks",
+        c"How many rows of one transaction are locked on all nodes.",
+        c"For further ones, one of two conflicting transactions is refused at COMMIT.",
+        &MAX_ROW_LOCKS,
+        mtm_node::lock_manager::RESERVED as i32,
+        mtm_node::lock_manager::SHARED as i32,
+        GucContext::Suset,
         GucFlags::default(),
     );
     GucRegistry::define_int_guc(

@@ -52,6 +52,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     lock_row: hook::row_locks::lock,
     search_users: hook::deadlocks::search_users,
     rows_locked: hook::row_locks::count,
+    takes_values: hook::row_locks::takes_values,
     free_rows: hook::row_locks::release,
     rows_waited_for: hook::row_locks::are_waited_for,
     part_begins: hook::row_locks::part_begins,

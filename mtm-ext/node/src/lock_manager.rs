@@ -15,13 +15,19 @@
 //!
 //! Everything lies in shared memory of a fixed size: one [`Place`] for each process.
 
+mod batches;
+mod held;
 mod message;
 mod optimistic;
 mod proxies;
 
+pub use batches::Rows;
+pub use held::{Lock, RESERVED, SHARED, pool_size};
 pub use message::LockMessage;
 pub use proxies::{Awaiting, Locker, Met, Proxy, table_bit};
 
+use batches::Loans;
+use held::{Held, Pool};
 use mtm_core::{Instant, NodeId, NodeSet};
 use optimistic::{Stripes, closed_by};
 use proxies::Part;
@@ -112,6 +118,8 @@ pub struct Request {
     pub strength: Strength,
     /// How it has the row already, and keeps it whatever is answered.
     pub has: Option<Strength>,
+    /// Whether it wants to borrow other rows of the table, too.
+    pub is_batch: bool,
 }
 
 impl Request {
@@ -186,9 +194,6 @@ impl Searches {
     }
 }
 
-/// So many rows of a transaction are locked everywhere. For further ones nobody waits, as if they had been
-/// changed unasked.
-pub const MOST_ROWS: usize = 256;
 /// How many requests of other nodes are remembered until they can be answered. Who is not remembered asks
 /// again.
 pub const MOST_WAITING: usize = 1024;
@@ -202,18 +207,6 @@ pub const ASK_AGAIN_US: u64 = 250_000;
 const FORGET_US: u64 = 20 * ASK_AGAIN_US;
 /// Through so many transactions a search for a deadlock goes.
 const MOST_HOPS: u8 = 32;
-
-/// A locked row.
-#[derive(Clone, Copy, Debug)]
-pub struct Lock {
-    row: Row,
-    strength: Strength,
-}
-
-impl Lock {
-    /// A free place.
-    pub const FREE: Self = Self { row: Row { table: 0, key: 0 }, strength: Strength::KeyShare };
-}
 
 #[derive(Clone, Copy, Debug)]
 struct Wanted {
@@ -251,22 +244,23 @@ impl Wanted {
 /// One process and its transaction.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
-    /// How many rows it has locked.
-    count: u32,
-    /// The first of them is an optimistic lock.
+    held: Held,
+    /// Its first lock is an optimistic lock.
     is_optimistic: bool,
     wanted: Option<Wanted>,
     tables: Part,
+    loans: Loans,
 }
 
 impl Place {
     /// No locks.
-    pub const FREE: Self =
-        Self { count: 0, is_optimistic: false, wanted: None, tables: Part::NONE };
-
-    const fn is_full(&self) -> bool {
-        self.count as usize == MOST_ROWS
-    }
+    pub const FREE: Self = Self {
+        held: Held::NONE,
+        is_optimistic: false,
+        wanted: None,
+        tables: Part::NONE,
+        loans: Loans::NONE,
+    };
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -303,6 +297,7 @@ struct Waiting {
 #[derive(Clone, Copy, Debug)]
 pub struct Shared {
     clock: u64,
+    pool: Pool,
     tables: [Table; TABLES],
     waiting: [Option<Waiting>; MOST_WAITING],
     n_waiting: u32,
@@ -314,6 +309,7 @@ impl Shared {
     /// Nobody has asked for anything.
     pub const EMPTY: Self = Self {
         clock: 0,
+        pool: Pool::EMPTY,
         tables: [Table::new(0); TABLES],
         waiting: [None; MOST_WAITING],
         n_waiting: 0,
@@ -337,7 +333,7 @@ pub enum Wish {
     Has,
     /// These nodes are to be asked, with [`LockMessage::Ask`].
     Asks(Request, NodeSet),
-    /// The transaction has locked too many rows: nobody is asked.
+    /// The transaction has locked too many rows, or asked too often: nobody is asked.
     TooMany,
 }
 
@@ -361,38 +357,27 @@ pub struct LockManager<'a> {
     pub shared: &'a mut Shared,
     /// One for each process.
     pub places: &'a mut [Place],
-    /// [`MOST_ROWS`] for each place.
+    /// [`RESERVED`] for each place, and any number that they share.
     pub locks: &'a mut [Lock],
 }
 
 impl LockManager<'_> {
-    fn locks_of(&self, at: usize) -> &[Lock] {
-        &self.locks[at * MOST_ROWS..][..self.places[at].count as usize]
-    }
-
     fn ticket(&mut self, at: usize) -> Ticket {
         self.shared.clock += 1;
         Ticket { clock: self.shared.clock, node: self.me, place: at as u32 }
     }
 
-    fn take(&mut self, at: usize, row: Row, strength: Strength) {
-        let place = &mut self.places[at];
-        if !place.is_full() {
-            self.locks[at * MOST_ROWS + place.count as usize] = Lock { row, strength };
-            place.count += 1;
-        }
+    /// The rows of a table that the process at `at` has or wants; `None` if they are too many to look at.
+    fn rows_used(&self, at: usize, table: u64) -> Option<impl Iterator<Item = (Row, Strength)>> {
+        let wanted = self.request(at).filter(|request| request.row.table == table);
+        let held = self.locks_in(at, table)?.map(|lock| (lock.row, lock.strength));
+        Some(held.chain(wanted.map(|request| (request.row, request.strength))))
     }
 
-    /// The strongest way in which the process at `at` has, or wants, rows of this table. Nobody knows of all rows of
-    /// one that has too many.
+    /// The strongest way in which the process at `at` has, wants or has borrowed rows of this table.
     fn uses(&self, at: usize, table: u64) -> Option<Strength> {
-        let place = &self.places[at];
-        if place.is_full() {
-            return Some(Strength::Update);
-        }
-        let wanted = place.wanted.map(|wanted| (wanted.request.row, wanted.request.strength));
-        let all = self.locks_of(at).iter().map(|lock| (lock.row, lock.strength)).chain(wanted);
-        all.filter(|(row, _)| row.table == table).map(|(_, strength)| strength).max()
+        let Some(used) = self.rows_used(at, table) else { return Some(Strength::Update) };
+        used.map(|(_, strength)| strength).chain(self.places[at].loans.strength(table)).max()
     }
 
     /// The strongest way in which another node can lock rows of a table without meeting anybody here.
@@ -407,10 +392,27 @@ impl LockManager<'_> {
         Strength::ALL.into_iter().rfind(|theirs| mine.is_none_or(|mine| !mine.excludes(*theirs)))
     }
 
-    /// Whether the process at `at` keeps this request waiting.
-    fn keeps_waiting(&self, at: usize, request: &Request) -> bool {
-        self.places[at].wanted.is_some_and(|wanted| wanted.request.comes_before(request))
-            || self.locks_of(at).iter().any(|lock| request.meets(lock.row, lock.strength))
+    /// The locks that keep this request waiting.
+    fn holders<'s>(&'s self, request: &'s Request) -> impl Iterator<Item = &'s Lock> {
+        self.locks_on(request.row).filter(|lock| request.meets(lock.row, lock.strength))
+    }
+
+    /// The requests of this node that come before it.
+    fn earlier<'s>(&'s self, request: &'s Request) -> impl Iterator<Item = &'s Request> {
+        let wanted = self.places.iter().filter_map(|place| place.wanted.as_ref());
+        wanted.map(|wanted| &wanted.request).filter(|mine| mine.comes_before(request))
+    }
+
+    /// Processes of this node that keep it waiting; some of them several times.
+    fn in_the_way_of<'s>(&'s self, request: &'s Request) -> impl Iterator<Item = usize> {
+        let holders = self.holders(request).map(|lock| lock.place);
+        holders.chain(self.earlier(request).map(|mine| mine.ticket.place)).map(|at| at as usize)
+    }
+
+    /// Whether the process at `at` may ask for values of new rows. They get half of its room and of its requests, so that
+    /// an import leaves some for rows that it changes afterwards.
+    pub fn takes_values(&self, at: usize) -> bool {
+        self.has_room(at, 2) && self.places[at].loans.may_ask(2)
     }
 
     /// The process at `at` is about to change or lock a row. `others` take part in the cluster.
@@ -423,22 +425,26 @@ impl LockManager<'_> {
         now: Instant,
     ) -> Wish {
         self.places[at].wanted = None;
-        let locks = self.locks_of(at).iter().filter(|lock| lock.row == row);
+        let locks = self.locks_on(row).filter(|lock| lock.place as usize == at);
         let has = locks.map(|lock| lock.strength).max();
         if has >= Some(strength) {
             return Wish::Has;
         }
         let table = self.shared.table(row.table);
         table.used[strength as usize] = now;
-        if self.places[at].is_full() {
+        let missing = others.difference(table.free[strength as usize]).without(self.me);
+        self.places[at].loans.count_row();
+        let loans = &self.places[at].loans;
+        let asks = !missing.difference(loans.lenders(row, strength)).is_empty();
+        if !self.has_room(at, 1) || asks && !loans.may_ask(1) {
             return Wish::TooMany;
         }
-        let missing = others.difference(table.free[strength as usize]).without(self.me);
-        if missing.is_empty() {
+        if !asks {
             self.take(at, row, strength);
             return Wish::Has;
         }
-        let request = Request { ticket: self.ticket(at), row, strength, has };
+        let is_batch = self.places[at].loans.ask(row, strength);
+        let request = Request { ticket: self.ticket(at), row, strength, has, is_batch };
         self.places[at].wanted = Some(Wanted::new(request, missing, others));
         Wish::Asks(request, missing)
     }
@@ -468,15 +474,21 @@ impl LockManager<'_> {
 
     /// How many locks this process has: see [`Self::release`].
     pub fn count(&self, at: usize) -> u32 {
-        self.places[at].count
+        self.places[at].held.count
     }
 
-    /// The transaction of this process has ended, or a part of it was rolled back before which it had
+    /// The transaction of this process has ended. `answer` sends what others have waited for.
+    pub fn end(&mut self, at: usize, answer: impl FnMut(NodeId, LockMessage)) {
+        self.places[at].loans = Loans::NONE;
+        self.release(at, 0, answer);
+    }
+
+    /// A part of the transaction of this process was rolled back before which it had
     /// `keeps` locks. It waits for nothing. `answer` sends what others have waited for.
     pub fn release(&mut self, at: usize, keeps: u32, answer: impl FnMut(NodeId, LockMessage)) {
+        self.give_back(at, keeps);
         let place = &mut self.places[at];
         place.wanted = None;
-        place.count = place.count.min(keeps);
         place.is_optimistic &= keeps > 0;
         if self.shared.n_waiting > 0 {
             self.answer_waiting(answer);
@@ -503,8 +515,7 @@ impl LockManager<'_> {
 
     /// The strongest way in which a transaction has the row that is in the way of this request.
     fn held(&self, request: &Request) -> Option<Strength> {
-        let locks = (0..self.places.len()).flat_map(|at| self.locks_of(at));
-        locks.filter(|lock| request.meets(lock.row, lock.strength)).map(|lock| lock.strength).max()
+        self.holders(request).map(|lock| lock.strength).max()
     }
 
     /// Gives new tickets to those whom this request passes, in their order. Returns their places.
@@ -515,7 +526,7 @@ impl LockManager<'_> {
         passed.sort_unstable_by_key(|wanted| wanted.request.ticket);
         let renew = |Wanted { request, others, .. }| {
             let at = request.ticket.place as usize;
-            let request = Request { ticket: self.ticket(at), ..request };
+            let request = Request { ticket: self.ticket(at), is_batch: false, ..request };
             let free = self.shared.table(request.row.table).free[request.strength as usize];
             let missing = others.difference(free).without(self.me);
             self.places[at].wanted = Some(Wanted::new(request, missing, others));
@@ -535,19 +546,18 @@ impl LockManager<'_> {
         let (ticket, row) = (request.ticket, request.row);
         self.shared.clock = self.shared.clock.max(ticket.clock);
         self.shared.table(row.table).taken_by(ticket.node, request.strength);
-        let closed = closed_by(row, request.strength);
+        let closed = match closed_by(row, request.strength) {
+            1.. if request.is_batch => u64::MAX,
+            stripe => stripe,
+        };
         self.shared.table(row.table).stripes.close(ticket.node, closed);
+        self.places.iter_mut().for_each(|place| place.loans.asked(&request));
         let passed = self.let_pass(&request);
         if self.is_taken(&request) {
             self.remember(request, now);
             send(LockMessage::Busy(ticket, self.held(&request)));
         } else {
-            let table = self.spare(row.table, now);
-            if let Some(strength) = table {
-                self.shared.table(row.table).taken_by(ticket.node, strength);
-                self.shared.table(row.table).stripes.give_away(ticket.node, strength);
-            }
-            send(LockMessage::Granted { ticket, table, stripes: self.open_for(&request) });
+            send(self.grant(&request, now));
         }
         for wanted in self.places.iter_mut().filter_map(|place| place.wanted.as_mut()) {
             let mine = wanted.request;
@@ -561,6 +571,20 @@ impl LockManager<'_> {
             }
         }
         passed
+    }
+
+    /// The answer to a new request that meets nobody here.
+    fn grant(&mut self, request: &Request, now: Instant) -> LockMessage {
+        let (ticket, name) = (request.ticket, request.row.table);
+        let table = self.spare(name, now);
+        if request.is_batch && table < Some(request.strength) {
+            return LockMessage::Lent { ticket, except: self.not_to_lend(request) };
+        }
+        if let Some(strength) = table {
+            self.shared.table(name).taken_by(ticket.node, strength);
+            self.shared.table(name).stripes.give_away(ticket.node, strength);
+        }
+        LockMessage::Granted { ticket, table, stripes: self.open_for(request) }
     }
 
     fn remember(&mut self, request: Request, now: Instant) {
@@ -595,11 +619,15 @@ impl LockManager<'_> {
 
     /// An answer has come. Returns the process to be woken.
     pub fn answered(&mut self, from: NodeId, answer: &LockMessage) -> Option<usize> {
-        let (LockMessage::Granted { ticket, .. } | LockMessage::Busy(ticket, _)) = *answer else {
+        let (LockMessage::Granted { ticket, .. }
+        | LockMessage::Lent { ticket, .. }
+        | LockMessage::Busy(ticket, _)) = *answer
+        else {
             return None;
         };
         let at = ticket.place as usize;
-        let wanted = self.places.get_mut(at)?.wanted.as_mut()?;
+        let place = self.places.get_mut(at)?;
+        let wanted = place.wanted.as_mut()?;
         if ticket != wanted.request.ticket {
             return None;
         }
@@ -607,8 +635,14 @@ impl LockManager<'_> {
             wanted.behind = wanted.behind.max(held);
         }
         let name = wanted.request.row.table;
+        if let LockMessage::Lent { except, .. } = answer {
+            place.loans.lent(name, from, except);
+            wanted.missing.remove(from);
+            return wanted.missing.is_empty().then_some(at);
+        }
         let LockMessage::Granted { table, stripes, .. } = *answer else {
             if wanted.busy.is_empty() {
+                place.loans.count_conflict();
                 self.shared.table(name).stripes.conflict();
             }
             return wanted.busy.insert(from).then_some(at);
@@ -631,27 +665,23 @@ impl LockManager<'_> {
         Some((wanted.missing, LockMessage::Chase(search, wanted.request)))
     }
 
-    /// Processes of this node that keep a request waiting.
-    fn in_the_way_of<'s>(&'s self, request: &'s Request) -> impl Iterator<Item = usize> + 's {
-        (0..self.places.len()).filter(|at| self.keeps_waiting(*at, request))
-    }
-
-    /// The same for a search: those who have the row, and one of those who wait for it. The others wait for
-    /// the same transactions, or for fewer.
+    /// Processes of this node to which a search for a request goes on: those who have the row, and one of those who wait
+    /// for it. The others wait for the same transactions, or for fewer.
     pub fn followed(&self, request: &Request) -> Vec<usize> {
-        let has = |at: &usize| self.locks_of(*at).iter().any(|l| request.meets(l.row, l.strength));
-        let (mut followed, waiting): (Vec<_>, Vec<_>) = self.in_the_way_of(request).partition(has);
-        let first = |at: &usize| {
-            self.request(*at).map(|mine| (mine.strength, core::cmp::Reverse(mine.ticket)))
-        };
-        followed.extend(waiting.into_iter().max_by_key(first));
+        let mut followed: Vec<_> = self.holders(request).map(|lock| lock.place as usize).collect();
+        followed.sort_unstable();
+        followed.dedup();
+        let waiting =
+            self.earlier(request).filter(|mine| !followed.contains(&(mine.ticket.place as usize)));
+        let first = waiting.max_by_key(|mine| (mine.strength, core::cmp::Reverse(mine.ticket)));
+        followed.extend(first.map(|mine| mine.ticket.place as usize));
         followed
     }
 
     /// Whether another node waits for the transaction of this process.
     pub fn is_waited_for(&self, at: usize) -> bool {
-        self.shared.n_waiting > 0
-            && self.shared.waiting.iter().flatten().any(|one| self.keeps_waiting(at, &one.request))
+        let waits = |one: &Waiting| self.in_the_way_of(&one.request).any(|other| other == at);
+        self.shared.n_waiting > 0 && self.shared.waiting.iter().flatten().any(waits)
     }
 
     /// A search has come to the process at `at`, for which the searcher waits in the end.

@@ -279,13 +279,19 @@ mod tests {
         let ticket = Ticket { clock: xid.0, node: origin, place: generation.0 as u32 };
         let row = Row { table: generation.0, key: xid.0 };
         let has = (xid.0 % 3 == 0).then_some(Strength::KeyShare);
-        let request = Request { ticket, row, strength: Strength::NoKeyUpdate, has };
+        let request =
+            Request { ticket, row, strength: Strength::NoKeyUpdate, has, is_batch: xid.0 % 7 < 3 };
         let search = Search { victim: ticket, number: parts.which, hops: 7 };
         match (parts.which, xid.0 % 2) {
             (13, 0) => LockMessage::Ask(request),
             (13, _) if xid.0 % 5 == 0 => LockMessage::Gone(ticket),
             (13, _) if xid.0 % 5 == 1 => LockMessage::StepBack(ticket),
             (13, _) => LockMessage::Busy(ticket, has),
+            (14, 0) => {
+                let mut except = crate::lock_manager::Rows::NONE;
+                except.insert(row);
+                LockMessage::Lent { ticket, except }
+            }
             (14, _) => LockMessage::Granted {
                 ticket,
                 table: Strength::from_number(xid.0 as u8 % 5),

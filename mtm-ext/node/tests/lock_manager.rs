@@ -2,11 +2,13 @@
 
 use mtm_core::{Instant, NodeId, NodeSet, Rng};
 use mtm_node::lock_manager::{
-    ASK_AGAIN_US, Found, Lock, LockManager, LockMessage, MOST_ROWS, Place, Request, Row, Shared,
+    ASK_AGAIN_US, Found, Lock, LockManager, LockMessage, Place, RESERVED, Request, Row, Shared,
     Standing, Strength, Wish,
 };
 
 const PLACES: usize = 4;
+/// How many locks they share.
+const SHARED: usize = 10_000;
 /// As PostgreSQL's deadlock_timeout.
 const SUSPECT_US: u64 = 2 * ASK_AGAIN_US;
 /// Nobody waits longer for one row: a few deadlocks in a row may be in the way.
@@ -58,6 +60,9 @@ struct World {
     refers: u64,
     /// How many of a hundred transactions are single updates.
     singles: u64,
+    /// How many of a hundred others have many rows.
+    larges: u64,
+    loans: u32,
     /// How often two optimistic ones had the same row.
     conflicts: u32,
     deadlocks: u32,
@@ -83,7 +88,7 @@ impl World {
         let node = || Node {
             shared: Box::new(Shared::EMPTY),
             places: vec![Place::FREE; PLACES],
-            locks: vec![Lock::FREE; PLACES * MOST_ROWS],
+            locks: vec![Lock::FREE; PLACES * RESERVED + SHARED],
             clients: vec![client.clone(); PLACES],
         };
         Self {
@@ -95,6 +100,8 @@ impl World {
             lossy,
             refers: 0,
             singles: 0,
+            larges: 0,
+            loans: 0,
             conflicts: 0,
             deadlocks: 0,
             passed: 0,
@@ -161,7 +168,8 @@ impl World {
                     }
                 }
             }
-            LockMessage::Granted { .. } | LockMessage::Busy(..) => {
+            LockMessage::Granted { .. } | LockMessage::Lent { .. } | LockMessage::Busy(..) => {
+                self.loans += u32::from(matches!(message, LockMessage::Lent { .. }));
                 let _ = self.manager(to).answered(from, &message);
             }
             LockMessage::Chase(search, request) => {
@@ -200,7 +208,7 @@ impl World {
 
     fn release(&mut self, node: usize, at: usize) {
         let mut answers = vec![];
-        self.manager(node).release(at, 0, |to, answer| answers.push((to, answer)));
+        self.manager(node).end(at, |to, answer| answers.push((to, answer)));
         for (to, answer) in answers {
             self.send(node, NodeSet::only(to), answer);
         }
@@ -237,17 +245,29 @@ impl World {
         }
     }
 
-    /// A single update that meets nobody, though it `loses` perhaps: whether it has asked.
-    fn single_asks(&mut self, node: usize, key: u64, loses: bool) -> bool {
-        let (row, alive, now) = (Row { table: 7, key }, self.alive, Instant(self.now));
-        let wish = self.manager(node).want_optimistically(0, row, alive, now);
+    /// Whether a wish is granted when all answer at once.
+    fn gets(&mut self, node: usize, at: usize, wish: Wish) -> bool {
         if let Wish::Asks(request, others) = wish {
             for other in others {
                 let answer = self.answer(other.index(), request);
                 let _ = self.manager(node).answered(other, &answer);
             }
         }
-        assert_eq!(self.manager(node).look(0, alive), Standing::Has);
+        let alive = self.alive;
+        self.manager(node).look(at, alive) == Standing::Has
+    }
+
+    /// A process updates a row; `None` if it has to wait.
+    fn updates(&mut self, node: usize, at: usize, key: u64) -> Option<Wish> {
+        let wish = self.want(node, at, Row { table: 7, key }, Strength::NoKeyUpdate);
+        self.gets(node, at, wish).then_some(wish)
+    }
+
+    /// A single update that meets nobody, though it `loses` perhaps: whether it has asked.
+    fn single_asks(&mut self, node: usize, key: u64, loses: bool) -> bool {
+        let (row, alive, now) = (Row { table: 7, key }, self.alive, Instant(self.now));
+        let wish = self.manager(node).want_optimistically(0, row, alive, now);
+        assert!(self.gets(node, 0, wish));
         if loses {
             self.manager(node).lost(0);
         }
@@ -261,17 +281,24 @@ impl World {
         if let Doing::Rests(_) | Doing::Works(_) = client.doing {
             client.since = now;
         }
-        assert!(now - client.since < LIMIT_US, "somebody waits for ever: {}", self.told());
+        // Large transactions have their rows for longer.
+        let limit = if self.larges > 0 { 10 * LIMIT_US } else { LIMIT_US };
+        assert!(now - client.since < limit, "somebody waits for ever: {}", self.told());
         match self.nodes[node].clients[at].doing {
             Doing::Rests(until) | Doing::Works(until) if until > now => {}
             Doing::Rests(_) if self.nodes[node].clients[at].left == 0 => {}
             Doing::Rests(_) => {
-                let n = 1 + self.rng.below(3);
+                let is_large = self.larges > 0 && self.rng.below(100) < self.larges;
+                let n = 1 + self.rng.below(if is_large { 60 } else { 3 });
                 let is_single = self.singles > 0 && self.rng.below(100) < self.singles;
-                let wants = match is_single {
+                let mut wants = match is_single {
                     true => vec![(self.draw().0, Strength::NoKeyUpdate)],
                     false => (0..n).map(|_| self.draw()).collect(),
                 };
+                if self.larges > 0 {
+                    // Or they would do little but give way to each other.
+                    wants.sort_unstable_by_key(|(row, strength)| (row.key, row.table, *strength));
+                }
                 let client = &mut self.nodes[node].clients[at];
                 (client.wants, client.is_single) = (wants, is_single);
                 client.doing = Doing::Works(now);
@@ -327,7 +354,13 @@ impl World {
 
     fn draw(&mut self) -> (Row, Strength) {
         // Stronger locks that are rare still have to meet others.
-        let keys = if self.refers > 0 { 2 } else { 16 };
+        let keys = if self.refers > 0 {
+            2
+        } else if self.larges > 0 {
+            100
+        } else {
+            16
+        };
         let row = Row { table: self.rng.below(2), key: 1 + self.rng.below(keys) };
         if self.rng.below(100) < self.refers {
             return (row, Strength::KeyShare);
@@ -415,6 +448,66 @@ fn optimistic_locks_meet_only_each_other() {
         conflicts += world.conflicts;
     }
     assert!(conflicts > 100, "they met only {conflicts} times");
+}
+
+#[test]
+fn no_row_is_lent_that_another_node_has() {
+    let mut loans = 0;
+    for seed in 0..120 {
+        let mut world = World::new(seed, 2 + seed as usize % 3, 12, seed % 2 == 1);
+        (world.larges, world.singles) = [(10, 0), (40, 0), (40, 70)][seed as usize / 6 % 3];
+        world.run();
+        loans += world.loans;
+    }
+    assert!(loans > 1_000, "there were only {loans} loans");
+}
+
+#[test]
+fn many_rows_cost_few_requests_beside_small_transactions() {
+    let (mut world, mut asked) = (World::new(1, 3, 1, false), 0);
+    for key in 1..=10_000 {
+        if key % 100 == 1 {
+            for node in [1, 2] {
+                world.release(node, 0);
+                assert!(world.updates(node, 0, key + node as u64 * 1_000_000).is_some());
+            }
+        }
+        match world.updates(0, 0, key) {
+            Some(Wish::Has) => {}
+            Some(Wish::Asks(..)) => asked += 1,
+            other => panic!("row {key}: {other:?}"),
+        }
+    }
+    assert!(asked < 200, "asked {asked} times");
+    assert_eq!(world.updates(0, 0, 1_009_901), None, "it has taken another node's row");
+    assert_eq!(world.updates(1, 1, 10_000), None, "its last row was taken");
+    world.manager(0).release(0, 5_000, |_, _| {});
+    assert!(world.updates(1, 1, 5_001).is_some() && world.updates(1, 1, 5_000).is_none());
+}
+
+/// Each takes the other's loan away.
+#[test]
+fn large_transactions_of_two_nodes_do_not_ask_for_ever() {
+    let mut world = World::new(1, 2, 1, false);
+    let asks =
+        |key: &u64| matches!(world.updates(*key as usize % 2, 0, *key), Some(Wish::Asks(..)));
+    let asked = (1..10_000).filter(asks).count();
+    assert!((2_000..3_000).contains(&asked), "asked {asked} times");
+    assert!(!world.manager(0).takes_values(0));
+}
+
+#[test]
+fn a_full_pool_leaves_each_process_its_own_locks() {
+    let mut world = World::new(1, 2, 1, false);
+    world.now = 10_000_000;
+    for _ in 0..3 {
+        for (at, room) in [(0, RESERVED + SHARED), (1, RESERVED), (2, RESERVED), (3, RESERVED)] {
+            let locked = (1..).take_while(|key| world.updates(0, at, *key) != Some(Wish::TooMany));
+            assert_eq!(locked.count(), room);
+        }
+        (0..PLACES).for_each(|at| world.release(0, at));
+    }
+    assert!(world.updates(1, 0, 1).is_some());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use mtm_core::{Instant, NodeId, NodeSet, Rng};
 use mtm_node::lock_manager::{
-    Awaiting, Found, Lock, LockManager, LockMessage, Locker, MOST_ROWS, Met, Place, Row, Search,
+    Awaiting, Found, Lock, LockManager, LockMessage, Locker, Met, Place, RESERVED, Row, Search,
     Shared, Strength, Ticket, Wish, table_bit,
 };
 use std::collections::BTreeSet;
@@ -40,7 +40,7 @@ fn id(node: usize) -> NodeId {
 
 impl World {
     fn new() -> Self {
-        let locks = || vec![Lock::FREE; 2 * MOST * MOST_ROWS];
+        let locks = || vec![Lock::FREE; 2 * MOST * RESERVED];
         let node = |_| (Box::new(Shared::EMPTY), vec![Place::FREE; 2 * MOST], locks());
         let (lines, gave_way, went_first) = Default::default();
         let nodes = (0..NODES).map(node).collect();

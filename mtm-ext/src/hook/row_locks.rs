@@ -10,7 +10,7 @@ use crate::{guc, report};
 use core::cell::{Cell, RefCell};
 use mtm_core::{Instant, NodeId, NodeSet};
 use mtm_node::lock_manager::{
-    ASK_AGAIN_US, LockMessage, Request, Row, Standing, Strength, Ticket, Wish,
+    ASK_AGAIN_US, LockManager, LockMessage, Request, Row, Standing, Strength, Ticket, Wish,
 };
 use mtm_node::protocol::Protocol;
 use pgrx::PgSqlErrorCode;
@@ -27,11 +27,16 @@ pub fn are_on() -> bool {
     guc::ROW_LOCKS.get() && session::replicates() && session::writes(Protocol::THIRD)
 }
 
+fn most() -> u32 {
+    guc::MAX_ROW_LOCKS.get().unsigned_abs()
+}
+
 /// Locks a row on all nodes. An ERROR if that cannot be, as the server's own.
 pub fn lock(row: Row, strength: Strength, policy: Policy) -> Got {
     let (me, peers) = (proc::my_procno() as usize, shmem::header().peers_set());
     LOCKS.set(true);
     let (wish, is_optimistic) = shmem::row_locks(|locks| match (policy, strength) {
+        _ if locks.count(me) >= most() => (Wish::TooMany, false),
         (Policy::Optimistic, Strength::NoKeyUpdate) => {
             (locks.want_optimistically(me, row, peers, proc::now()), locks.is_optimistic(me))
         }
@@ -158,6 +163,12 @@ pub fn count() -> u32 {
     }
 }
 
+/// Whether it asks for more values of new rows: these leave half of its locks to others.
+pub fn takes_values() -> bool {
+    let me = proc::my_procno() as usize;
+    !LOCKS.get() || shmem::row_locks(|locks| locks.count(me) < most() / 2 && locks.takes_values(me))
+}
+
 /// A subtransaction of this session begins.
 pub fn part_begins() {
     let count = count();
@@ -180,16 +191,20 @@ pub fn ended() {
     super::advisory::ends();
     BEFORE.with_borrow_mut(Vec::clear);
     if LOCKS.replace(false) {
-        release(0);
+        answering(|locks, me, answer| locks.end(me, answer));
     }
 }
 
 /// Frees the rows that this session has locked since it had so many, and those who wait for them.
 pub fn release(keeps: u32) {
+    answering(|locks, me, answer| locks.release(me, keeps, answer));
+}
+
+/// Sends the answers that `body` gives for this session's place.
+fn answering(body: impl FnOnce(&mut LockManager<'_>, usize, &mut dyn FnMut(NodeId, LockMessage))) {
     let mut answers = Vec::new();
     shmem::row_locks(|locks| {
-        let me = proc::my_procno() as usize;
-        locks.release(me, keeps, |node, answer| answers.push((node, answer)));
+        body(locks, proc::my_procno() as usize, &mut |node, answer| answers.push((node, answer)));
     });
     for (node, answer) in answers {
         send(NodeSet::only(node), answer);
@@ -213,7 +228,7 @@ pub fn take(from: NodeId, message: LockMessage) {
             passed.into_iter().for_each(|at| proc::wake(at as proc::ProcNo));
         }
         LockMessage::Ask(_) => {}
-        LockMessage::Granted { .. } | LockMessage::Busy(..) => {
+        LockMessage::Granted { .. } | LockMessage::Lent { .. } | LockMessage::Busy(..) => {
             if let Some(at) = shmem::row_locks(|locks| locks.answered(from, &message)) {
                 proc::wake(at as proc::ProcNo);
             }

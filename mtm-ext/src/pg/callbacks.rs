@@ -44,6 +44,8 @@ pub struct Callbacks {
     pub search_users: fn(),
     /// How many rows this session's transaction has locked.
     pub rows_locked: fn() -> u32,
+    /// Whether it asks for more values of new rows.
+    pub takes_values: fn() -> bool,
     /// Frees rows that it has locked since it had so many.
     pub free_rows: fn(u32),
     /// Whether another node's session waits for a row of this one.

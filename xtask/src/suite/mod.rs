@@ -60,6 +60,7 @@ mod local;
 mod lock_table;
 mod log_messages;
 mod maintenance;
+mod many_rows;
 mod monitoring;
 mod move_faults;
 mod moved_fields;
@@ -221,6 +222,7 @@ const GROUPS: &[&[Check]] = &[
     row_locks::CHECKS,
     row_waits::CHECKS,
     value_waits::CHECKS,
+    many_rows::CHECKS,
     table_locks::CHECKS,
     advisory::CHECKS,
     fresh_reads::CHECKS,

@@ -41,6 +41,9 @@ checks!("row_waits":
     a_child_keeps_no_update_of_its_parent_waiting,
 );
 
+/// For checks that tell by this limit which rows use up a place.
+pub(super) const FEW_PLACES: &str = "SET multimaster.max_row_locks = 256";
+
 pub(super) fn table(a: &Arena, name: &str) -> Result<()> {
     a.run(
         1,
@@ -432,6 +435,7 @@ fn rows_with_values_of_their_own_ask_nobody(a: &Arena) -> Result<()> {
          CREATE TABLE rw_chosen(id int PRIMARY KEY, v int)",
     )?;
     let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run(FEW_PLACES)?;
     let rows = vec!["(1)"; 300].join(", ");
     for (id, insert) in [
         (1, "INSERT INTO rw_identity(v) SELECT g FROM generate_series(1, 300) g".to_owned()),
@@ -655,6 +659,7 @@ fn skipped_rows_are_not_kept(a: &Arena) -> Result<()> {
     let take = "BEGIN; SELECT min(id) FROM (SELECT id FROM rw_jobs ORDER BY id LIMIT 100 FOR UPDATE SKIP LOCKED) AS taken";
     let workers = [a.on(1)?, a.on(1)?, a.on(1)?, a.on(2)?];
     for (worker, first) in workers.iter().zip(["1", "101", "201", "301"]) {
+        worker.run(FEW_PLACES)?;
         let got = worker.one(take)?;
         ensure!(got == first, "from job {got} on instead of {first}");
     }

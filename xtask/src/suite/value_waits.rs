@@ -3,7 +3,7 @@
 
 use super::arena::{Arena, flat};
 use super::checks;
-use super::row_waits::while_waits;
+use super::row_waits::{FEW_PLACES, while_waits};
 use anyhow::{Result, ensure};
 
 checks!("value_waits":
@@ -29,7 +29,7 @@ checks!("value_waits":
 );
 
 /// The second statement waits for the first one's COMMIT; how it ends.
-fn after(a: &Arena, first: &str, second: &str) -> Result<String> {
+pub(super) fn after(a: &Arena, first: &str, second: &str) -> Result<String> {
     let (one, two) = (a.on(1)?, a.on(2)?);
     one.run(&format!("BEGIN; {first}"))?;
     // So that nothing is repeated, and no COMMIT is what waits.
@@ -40,7 +40,7 @@ fn after(a: &Arena, first: &str, second: &str) -> Result<String> {
 }
 
 /// Each second statement waits for the first one, and finds its value taken.
-fn are_duplicates(a: &Arena, pairs: &[(&str, &str)]) -> Result<()> {
+pub(super) fn are_duplicates(a: &Arena, pairs: &[(&str, &str)]) -> Result<()> {
     for (first, second) in pairs {
         let got = after(a, first, second)?;
         ensure!(got == "23505", "{second} after {first}: {got}");
@@ -49,7 +49,7 @@ fn are_duplicates(a: &Arena, pairs: &[(&str, &str)]) -> Result<()> {
 }
 
 /// The second statement ends while the first one's transaction is open.
-fn passes(a: &Arena, first: &str, second: &str) -> Result<()> {
+pub(super) fn passes(a: &Arena, first: &str, second: &str) -> Result<()> {
     let one = a.on(1)?;
     one.run(&format!("BEGIN; {first}"))?;
     a.on(2)?.run(&format!("SET lock_timeout = '10s'; {second}"))?;
@@ -167,7 +167,11 @@ fn values_that_stay_ask_nobody(a: &Arena) -> Result<()> {
          INSERT INTO vw_stay SELECT g, g FROM generate_series(1, 100) g",
     )?;
     let insert = "INSERT INTO vw_stay VALUES (0)";
-    let got = after(a, &format!("UPDATE vw_stay SET id = id, name = name; {insert}"), insert)?;
+    let got = after(
+        a,
+        &format!("{FEW_PLACES}; UPDATE vw_stay SET id = id, name = name; {insert}"),
+        insert,
+    )?;
     ensure!(got == "23505", "{got}");
     Ok(())
 }
@@ -213,7 +217,7 @@ fn values_that_triggers_give(a: &Arena) -> Result<()> {
             ("UPDATE vw_slug SET title = 'B' WHERE title = '1'", &insert("b")),
             (&insert("c"), merge),
             // Values that stay do not use up the 128 places.
-            (&format!("UPDATE vw_slug SET n = 1; {}", insert("d")), &insert("D")),
+            (&format!("{FEW_PLACES}; UPDATE vw_slug SET n = 1; {}", insert("d")), &insert("D")),
         ],
     )?;
     passes(a, "INSERT INTO vw_slug(title, slug) VALUES ('e', 'f')", &insert("f"))
@@ -329,7 +333,7 @@ fn rows_of_an_unlogged_partition(a: &Arena) -> Result<()> {
          CREATE TRIGGER once AFTER UPDATE ON vw_mixed REFERENCING NEW TABLE n EXECUTE FUNCTION vw_same();
          INSERT INTO vw_mixed VALUES (1), (102), (103); UPDATE vw_mixed SET id = id % 100",
     )?;
-    let many = "INSERT INTO vw_mixed SELECT generate_series(300, 99, -1)";
+    let many = &format!("{FEW_PLACES}; INSERT INTO vw_mixed SELECT generate_series(300, 99, -1)");
     are_duplicates(a, &[(many, "INSERT INTO vw_mixed VALUES (99)")])?;
     a.expect("SELECT id FROM vw_logged ORDER BY id", "1;2;3;99")
 }
@@ -349,7 +353,7 @@ fn a_key_that_a_trigger_changes(a: &Arena) -> Result<()> {
 fn values_leave_places_for_an_upserts_rows(a: &Arena) -> Result<()> {
     let insert = "INSERT INTO vw_places SELECT g, g FROM generate_series(1, 150) g";
     a.run(1, &format!("CREATE TABLE vw_places(id int PRIMARY KEY, n int UNIQUE); {insert}"))?;
-    let upsert = format!("{insert} ON CONFLICT (id) DO UPDATE SET n = -excluded.n");
+    let upsert = format!("{FEW_PLACES}; {insert} ON CONFLICT (id) DO UPDATE SET n = -excluded.n");
     let got = after(a, &upsert, "SELECT n FROM vw_places WHERE id = 150 FOR UPDATE")?;
     ensure!(got == "-150", "{got}");
     Ok(())
@@ -358,7 +362,9 @@ fn values_leave_places_for_an_upserts_rows(a: &Arena) -> Result<()> {
 fn values_of_copy(a: &Arena) -> Result<()> {
     partitioned(a, "vw_copied", ", PRIMARY KEY (id)")?;
     with_slugs(a, "vw_titles")?;
-    let copy = |into: &str, numbers: &str| format!("COPY {into} FROM PROGRAM 'seq {numbers}'");
+    let copy = |into: &str, numbers: &str| {
+        format!("{FEW_PLACES}; COPY {into} FROM PROGRAM 'seq {numbers}'")
+    };
     are_duplicates(
         a,
         &[

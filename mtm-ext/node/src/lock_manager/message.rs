@@ -1,6 +1,6 @@
 //! What nodes say to each other about row locks, and its bytes.
 
-use super::{Request, Row, Search, Strength, Ticket};
+use super::{Request, Row, Rows, Search, Strength, Ticket};
 use mtm_core::Gid;
 use mtm_core::wire::{DecodeError, DecodeErrorKind, Reader, Writer};
 
@@ -18,6 +18,13 @@ pub enum LockMessage {
         table: Option<Strength>,
         /// The stripes of the table's keys in which the receiver may take optimistic locks, until it is asked for a row there.
         stripes: u64,
+    },
+    /// None is, and the transaction that has asked for a batch need not ask for other rows of the table so.
+    Lent {
+        /// Of the request.
+        ticket: Ticket,
+        /// It must for these, and for those that the sender asks for.
+        except: Rows,
     },
     /// One is, and there will be another answer when it has ended. With how it has the row, unless it only waits
     /// for it.
@@ -73,6 +80,7 @@ impl Request {
         w.u64(self.row.key);
         w.u8(self.strength as u8);
         Strength::encode(self.has, w);
+        w.u8(self.is_batch.into());
     }
 
     fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -80,7 +88,10 @@ impl Request {
         let row = Row { table: r.u64()?, key: r.u64()? };
         let unknown = r.error(DecodeErrorKind::Unknown("strength of a lock"));
         let strength = Strength::from_number(r.u8()?).ok_or(unknown)?;
-        Ok(Self { ticket, row, strength, has: Strength::decode(r)? })
+        let has = Strength::decode(r)?;
+        let unknown = r.error(DecodeErrorKind::Unknown("kind of a request"));
+        let is_batch = *[false, true].get(usize::from(r.u8()?)).ok_or(unknown)?;
+        Ok(Self { ticket, row, strength, has, is_batch })
     }
 }
 
@@ -110,6 +121,11 @@ impl LockMessage {
                 ticket.encode(&mut w);
                 Strength::encode(*table, &mut w);
                 w.u64(*stripes);
+            }
+            Self::Lent { ticket, except } => {
+                w.u8(b'n');
+                ticket.encode(&mut w);
+                except.encode(&mut w);
             }
             Self::Busy(ticket, held) => {
                 w.u8(b'b');
@@ -165,6 +181,7 @@ impl LockMessage {
                 table: Strength::decode(&mut r)?,
                 stripes: r.u64()?,
             },
+            b'n' => Self::Lent { ticket: Ticket::decode(&mut r)?, except: Rows::decode(&mut r)? },
             b'b' => Self::Busy(Ticket::decode(&mut r)?, Strength::decode(&mut r)?),
             b'c' => Self::Chase(Search::decode(&mut r)?, Request::decode(&mut r)?),
             b'v' => Self::ChaseApply(Search::decode(&mut r)?, Gid::decode(&mut r)?),

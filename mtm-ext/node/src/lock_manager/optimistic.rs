@@ -94,8 +94,8 @@ impl LockManager<'_> {
 
     /// The votes have refused the transaction of this process for a conflict. Returns whether it was optimistic.
     pub fn lost(&mut self, at: usize) -> bool {
-        if self.is_optimistic(at) {
-            let table = self.locks_of(at)[0].row.table;
+        let first = self.is_optimistic(at).then(|| self.locks_of(at).last()).flatten();
+        if let Some(table) = first.map(|lock| lock.row.table) {
             self.shared.table(table).stripes.conflict();
         }
         self.is_optimistic(at)
@@ -108,15 +108,15 @@ impl LockManager<'_> {
         }
         let mut open = u64::MAX;
         for (at, place) in self.places.iter().enumerate() {
-            if place.is_full() {
-                return 0;
-            }
-            let held = self.locks_of(at).iter().skip(place.is_optimistic.into());
-            let wanted = place.wanted.as_ref().map(|one| (one.request.row, one.request.strength));
-            for (row, strength) in held.map(|lock| (lock.row, lock.strength)).chain(wanted) {
-                if row.table == request.row.table {
-                    open &= !closed_by(row, strength);
-                }
+            let table = request.row.table;
+            let has_borrowed =
+                place.loans.strength(table).is_some_and(|how| how.excludes(STRENGTH));
+            let Some(used) = self.rows_used(at, table).filter(|_| !has_borrowed) else { return 0 };
+            // Such a transaction has this one row, unless something unforeseen has happened.
+            let is_optimistic =
+                place.is_optimistic && place.held.count == 1 && place.wanted.is_none();
+            for (row, strength) in used.filter(|_| !is_optimistic) {
+                open &= !closed_by(row, strength);
             }
         }
         open

@@ -4,7 +4,7 @@
 //! ours takes the place of the one that inserts. If the server makes that list anew meanwhile, the votes decide.
 
 use super::hashes::IndexHash;
-use super::new_rows::{MOST_NEW, is_unique, places};
+use super::new_rows::{is_unique, places};
 use super::{Row, Strength, callbacks, name_of, unique_values};
 use crate::locks::shared_rows;
 use crate::pg::callbacks::Policy;
@@ -193,7 +193,7 @@ unsafe extern "C-unwind" fn lock(
     values: *const pg_sys::Datum,
     nulls: *const bool,
 ) {
-    if ASKING.get() != Some(subtransaction()) || (callbacks().rows_locked)() >= MOST_NEW {
+    if ASKING.get() != Some(subtransaction()) || !(callbacks().takes_values)() {
         return ASKING.set(None);
     }
     // SAFETY: an entry of this open index, with a value for each of its columns. No page is locked yet.

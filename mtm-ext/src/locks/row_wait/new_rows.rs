@@ -11,11 +11,10 @@ use crate::locks::shared_rows;
 use crate::pg::callbacks::{Got, Policy};
 use crate::pg::parse::oids;
 use core::ffi::c_int;
-use mtm_node::lock_manager::MOST_ROWS;
 use pgrx::pg_sys::{self, OnConflictAction, WCOKind};
 
-/// New rows take no more places than these, so that an import leaves some for rows that it changes afterwards.
-pub(super) const MOST_NEW: u32 = MOST_ROWS as u32 / 2;
+/// After so many rows with nothing to ask for, no partition is expected to have an index of its own.
+const MOST_UNASKED: u32 = 128;
 
 /// Where a new row comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -235,7 +234,7 @@ unsafe fn note(state: *mut pg_sys::ModifyTableState, got: Option<Got>) {
     let inserts = operation == pg_sys::CmdType::CMD_INSERT;
     let is_last = |watched: &mut super::Watched| {
         watched.unasked = watched.unasked.saturating_add(1);
-        watched.unasked == MOST_NEW
+        watched.unasked == MOST_UNASKED
     };
     let enough = match got {
         Some(got) => got == Got::Enough,
@@ -365,7 +364,7 @@ impl Target {
             let (plan, info) = ((*state).ps.lefttree, self.info);
             let had = (callbacks().rows_locked)();
             match (action, self.source) {
-                _ if had < MOST_NEW => {}
+                _ if (callbacks().takes_values)() => {}
                 // The other places are for the rows that it changes.
                 (OnConflictAction::ONCONFLICT_UPDATE, Source::Insert) => {}
                 (OnConflictAction::ONCONFLICT_UPDATE, _) => return Got::Row,

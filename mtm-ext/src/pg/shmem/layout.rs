@@ -10,7 +10,7 @@ use core::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 use mtm_dmq::ring::Ring;
 use mtm_node::advisory;
 use mtm_node::group::Groups;
-use mtm_node::lock_manager::{self, MOST_ROWS};
+use mtm_node::lock_manager::{self, pool_size};
 use mtm_node::standby::Keeping;
 use mtm_node::table::Slot;
 use mtm_node::user::User;
@@ -117,7 +117,7 @@ fn total() -> usize {
         + align(NODES * (ring_words() + line_words()) * 8)
         + align(size_of::<lock_manager::Shared>())
         + align(sizes.backends * size_of::<lock_manager::Place>())
-        + align(sizes.backends * MOST_ROWS * size_of::<lock_manager::Lock>())
+        + align(pool_size(sizes.backends) * size_of::<lock_manager::Lock>())
         + align(size_of::<advisory::Shared>())
         + align(sizes.backends * size_of::<advisory::Place>())
 }
@@ -178,7 +178,7 @@ extern "C-unwind" fn startup() {
         let rows = rings.add(align(NODES * (ring_words() + line_words()) * 8));
         let places = rows.add(align(size_of::<lock_manager::Shared>()));
         let row_locks = places.add(align(sizes.backends * size_of::<lock_manager::Place>()));
-        let row_locks_end = align(sizes.backends * MOST_ROWS * size_of::<lock_manager::Lock>());
+        let row_locks_end = align(pool_size(sizes.backends) * size_of::<lock_manager::Lock>());
         let advisory = row_locks.add(row_locks_end);
         let advisory_places = advisory.add(align(size_of::<advisory::Shared>()));
         let shared = Shared {
@@ -253,7 +253,7 @@ unsafe fn format_memory(shared: &Shared) {
         for i in 0..shared.n_backends {
             shared.places.add(i).write(lock_manager::Place::FREE);
         }
-        for i in 0..shared.n_backends * MOST_ROWS {
+        for i in 0..pool_size(shared.n_backends) {
             shared.row_locks.add(i).write(lock_manager::Lock::FREE);
         }
         shared.advisory.write(advisory::Shared::EMPTY);

@@ -34,7 +34,7 @@ use mtm_core::{MAX_NODES, NodeId, NodeSet};
 use mtm_dmq::ring::Ring;
 use mtm_node::advisory::AdvisoryLocks;
 use mtm_node::identity::Identity;
-use mtm_node::lock_manager::{LockManager, MOST_ROWS};
+use mtm_node::lock_manager::{LockManager, pool_size};
 use mtm_node::standby::Keeping;
 use mtm_node::table::Table;
 use pgrx::pg_sys;
@@ -163,7 +163,7 @@ pub fn row_locks<R>(body: impl FnOnce(&mut LockManager<'_>) -> R) -> R {
                 me,
                 shared: &mut *shared.rows,
                 places: core::slice::from_raw_parts_mut(shared.places, n),
-                locks: core::slice::from_raw_parts_mut(shared.row_locks, n * MOST_ROWS),
+                locks: core::slice::from_raw_parts_mut(shared.row_locks, pool_size(n)),
             }
         };
         let before = locks.has_table_locks();

@@ -1,0 +1,168 @@
+//! Batches: a transaction with many rows asks for many at once (specs/adr/0317).
+//!
+//! It cannot say which rows it will come to. So it asks which ones it must *not* take, and is lent all others of the
+//! table until it ends. The lender asks for each row from then on, and with that takes it back.
+
+use super::{LockManager, Request, Row, Strength};
+use mtm_core::wire::{DecodeError, Reader, Writer};
+use mtm_core::{NodeId, NodeSet};
+
+/// After so many requests a transaction asks in batches.
+const SINGLE_REQUESTS: u32 = 8;
+/// So many requests it may make in any case,
+const MOST_REQUESTS: u32 = 1024;
+/// and one more for so many rows that it has wanted.
+const ROWS_PER_REQUEST: u32 = 16;
+/// Of so many tables it has loans at a time.
+const LOANS: usize = 4;
+
+/// A set of a table's rows. It has others beside those that were put in.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Rows([u64; 16]);
+
+impl Rows {
+    /// None.
+    pub const NONE: Self = Self([0; 16]);
+    const ALL: Self = Self([u64::MAX; 16]);
+
+    const fn bit(row: Row) -> (usize, u64) {
+        let number = row.key.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 54;
+        (number as usize / 64, 1 << (number % 64))
+    }
+
+    /// Puts a row in.
+    pub const fn insert(&mut self, row: Row) {
+        let (word, bit) = Self::bit(row);
+        self.0[word] |= bit;
+    }
+
+    const fn contains(&self, row: Row) -> bool {
+        let (word, bit) = Self::bit(row);
+        self.0[word] & bit != 0
+    }
+
+    pub(super) fn encode(&self, w: &mut Writer<'_>) {
+        self.0.into_iter().for_each(|word| w.u64(word));
+    }
+
+    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut rows = Self::NONE;
+        for word in &mut rows.0 {
+            *word = r.u64()?;
+        }
+        Ok(rows)
+    }
+}
+
+/// Rows of a table for which a transaction need not ask. It is noted with the request, so that what overtakes the answer
+/// counts as well.
+#[derive(Clone, Copy, Debug)]
+struct Loan {
+    table: u64,
+    /// For locks up to this one.
+    strength: Strength,
+    lenders: NodeSet,
+    /// Who has borrowed the table since the request: what they have lent is void.
+    borrowers: NodeSet,
+    /// What other nodes had, or have asked for since.
+    except: Rows,
+}
+
+/// What one transaction has borrowed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Loans {
+    requests: u32,
+    /// The rows that it has wanted. One that somebody had counts for enough to pay for its request.
+    rows: u32,
+    /// The newest one first.
+    all: [Option<Loan>; LOANS],
+}
+
+impl Loans {
+    pub(super) const NONE: Self = Self { requests: 0, rows: 0, all: [None; LOANS] };
+
+    fn of(&self, table: u64) -> Option<&Loan> {
+        let is_used = self.requests > SINGLE_REQUESTS;
+        is_used.then(|| self.all.iter().flatten().find(|loan| loan.table == table))?
+    }
+
+    fn of_mut(&mut self, table: u64) -> Option<&mut Loan> {
+        let is_used = self.requests > SINGLE_REQUESTS;
+        is_used.then(|| self.all.iter_mut().flatten().find(|loan| loan.table == table))?
+    }
+
+    /// How rows of this table may be locked by a loan.
+    pub(super) fn strength(&self, table: u64) -> Option<Strength> {
+        Some(self.of(table)?.strength)
+    }
+
+    /// Who need not be asked for this lock.
+    pub(super) fn lenders(&self, row: Row, strength: Strength) -> NodeSet {
+        let covers = |loan: &&Loan| loan.strength >= strength && !loan.except.contains(row);
+        self.of(row.table).filter(covers).map_or(NodeSet::EMPTY, |loan| loan.lenders)
+    }
+
+    /// Whether the transaction has made less than `1 / part` of its requests.
+    pub(super) const fn may_ask(&self, part: u32) -> bool {
+        self.requests < (MOST_REQUESTS + self.rows / ROWS_PER_REQUEST) / part
+    }
+
+    /// It wants another row.
+    pub(super) const fn count_row(&mut self) {
+        self.rows = self.rows.saturating_add(1);
+    }
+
+    /// Another node has the row that it has asked for. SKIP LOCKED may come to any number of these.
+    pub(super) const fn count_conflict(&mut self) {
+        self.rows = self.rows.saturating_add(2 * ROWS_PER_REQUEST);
+    }
+
+    /// The transaction asks for a row. Returns whether that is for a batch.
+    pub(super) fn ask(&mut self, row: Row, strength: Strength) -> bool {
+        self.requests += 1;
+        if self.requests <= SINGLE_REQUESTS || row.is_whole() {
+            return false;
+        }
+        let is_it = |loan: &Option<Loan>| loan.is_some_and(|loan| loan.table == row.table);
+        let old = self.all.iter().position(is_it).unwrap_or(LOANS - 1);
+        self.all[..=old].rotate_right(1);
+        let (lenders, borrowers) = (NodeSet::EMPTY, NodeSet::EMPTY);
+        self.all[0] =
+            Some(Loan { table: row.table, strength, lenders, borrowers, except: Rows::NONE });
+        true
+    }
+
+    /// A node has answered the request for a batch.
+    pub(super) fn lent(&mut self, table: u64, lender: NodeId, except: &Rows) {
+        if let Some(loan) = self.of_mut(table).filter(|loan| !loan.borrowers.contains(lender)) {
+            loan.lenders.insert(lender);
+            loan.except.0.iter_mut().zip(except.0).for_each(|(mine, theirs)| *mine |= theirs);
+        }
+    }
+
+    /// Another node asks for a row.
+    pub(super) fn asked(&mut self, request: &Request) {
+        let loan = self.of_mut(request.row.table);
+        let Some(loan) = loan.filter(|loan| loan.strength.excludes(request.strength)) else {
+            return;
+        };
+        loan.except.insert(request.row);
+        if request.is_batch {
+            loan.lenders.remove(request.ticket.node);
+            loan.borrowers.insert(request.ticket.node);
+        }
+    }
+}
+
+impl LockManager<'_> {
+    /// The rows that this node cannot lend for a request.
+    pub(super) fn not_to_lend(&self, request: &Request) -> Rows {
+        let mut except = Rows::NONE;
+        for at in 0..self.places.len() {
+            let Some(used) = self.rows_used(at, request.row.table) else { return Rows::ALL };
+            used.filter(|(_, strength)| strength.excludes(request.strength))
+                .for_each(|(row, _)| except.insert(row));
+        }
+        except
+    }
+}

@@ -1,0 +1,157 @@
+//! The locks that this node's transactions have: one pool for all, found by their row and listed by their process.
+
+use super::{LockManager, Row, Strength};
+
+/// So many locks of the pool are kept for each process.
+pub const RESERVED: usize = 256;
+/// So many more are shared by transactions that need them.
+pub const SHARED: usize = 200_000;
+/// Up to so many locks of a transaction are looked at for an answer.
+const MOST_LOOKED_AT: u32 = 1024;
+const BUCKETS: usize = 1 << 15;
+/// The end of a list.
+const END: u32 = u32::MAX;
+
+/// The size of the pool for so many processes.
+#[must_use]
+pub const fn pool_size(places: usize) -> usize {
+    places * RESERVED + SHARED
+}
+
+/// A locked row.
+#[derive(Clone, Copy, Debug)]
+pub struct Lock {
+    pub(super) row: Row,
+    pub(super) strength: Strength,
+    /// The process that has it.
+    pub(super) place: u32,
+    /// The one that it took before; of a free lock, the next free one.
+    older: u32,
+    /// The next one in its bucket.
+    next: u32,
+}
+
+impl Lock {
+    /// A free place.
+    pub const FREE: Self = Self {
+        row: Row { table: 0, key: 0 },
+        strength: Strength::KeyShare,
+        place: 0,
+        older: END,
+        next: END,
+    };
+}
+
+/// The locks of one process.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Held {
+    pub(super) count: u32,
+    newest: u32,
+    /// A bit for each table in which it may have some.
+    tables: u64,
+}
+
+impl Held {
+    pub(super) const NONE: Self = Self { count: 0, newest: END, tables: 0 };
+}
+
+/// What is known of the pool.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pool {
+    buckets: [u32; BUCKETS],
+    /// The first of those that were given back.
+    free: u32,
+    /// From here on none was ever used.
+    unused: u32,
+    /// How many of the shared ones are in use.
+    shared: u32,
+}
+
+impl Pool {
+    pub(super) const EMPTY: Self =
+        Self { buckets: [END; BUCKETS], free: END, unused: 0, shared: 0 };
+}
+
+const fn bucket(row: Row) -> usize {
+    ((row.table ^ row.key).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (64 - BUCKETS.ilog2())) as usize
+}
+
+const fn bit(table: u64) -> u64 {
+    1 << (table % 64)
+}
+
+impl LockManager<'_> {
+    fn list(&self, first: u32, next: fn(&Lock) -> u32) -> impl Iterator<Item = &Lock> {
+        let at = |number: u32| self.locks.get(number as usize);
+        core::iter::successors(at(first), move |lock| at(next(lock)))
+    }
+
+    /// The locks of the process at `at`, from the newest to the oldest.
+    pub(super) fn locks_of(&self, at: usize) -> impl Iterator<Item = &Lock> {
+        self.list(self.places[at].held.newest, |lock| lock.older)
+    }
+
+    /// Those in one table; `None` if it has too many to look at.
+    pub(super) fn locks_in(&self, at: usize, table: u64) -> Option<impl Iterator<Item = &Lock>> {
+        let held = self.places[at].held;
+        let count = if held.tables & bit(table) == 0 { 0 } else { held.count };
+        let locks = self.locks_of(at).take(count as usize);
+        (count <= MOST_LOOKED_AT).then(|| locks.filter(move |lock| lock.row.table == table))
+    }
+
+    /// The locks of all processes on one row.
+    pub(super) fn locks_on(&self, row: Row) -> impl Iterator<Item = &Lock> {
+        let first = self.shared.pool.buckets[bucket(row)];
+        self.list(first, |lock| lock.next).filter(move |lock| lock.row == row)
+    }
+
+    /// Whether the process at `at` can have another lock, so that `1 / part` of the shared ones are in use at most.
+    pub(super) fn has_room(&self, at: usize, part: usize) -> bool {
+        (self.count(at) as usize) < RESERVED / part
+            || (self.shared.pool.shared as usize)
+                < (self.locks.len() - self.places.len() * RESERVED) / part
+    }
+
+    /// Gives a lock to the process at `at`, unless there is no room.
+    pub(super) fn take(&mut self, at: usize, row: Row, strength: Strength) {
+        if !self.has_room(at, 1) {
+            return;
+        }
+        let (pool, held) = (&mut self.shared.pool, &mut self.places[at].held);
+        let number = match pool.free {
+            END => {
+                pool.unused += 1;
+                pool.unused - 1
+            }
+            free => core::mem::replace(&mut pool.free, self.locks[free as usize].older),
+        };
+        let older = core::mem::replace(&mut held.newest, number);
+        let next = core::mem::replace(&mut pool.buckets[bucket(row)], number);
+        self.locks[number as usize] = Lock { row, strength, place: at as u32, older, next };
+        pool.shared += u32::from(held.count as usize >= RESERVED);
+        held.count += 1;
+        held.tables |= bit(row.table);
+    }
+
+    /// Takes its newest locks back, until it `keeps` so many.
+    pub(super) fn give_back(&mut self, at: usize, keeps: u32) {
+        let (pool, held) = (&mut self.shared.pool, &mut self.places[at].held);
+        while held.count > keeps {
+            let number = held.newest;
+            let Lock { row, older, next, .. } = self.locks[number as usize];
+            let mut link = &mut pool.buckets[bucket(row)];
+            while *link != number {
+                let before = *link as usize;
+                link = &mut self.locks[before].next;
+            }
+            *link = next;
+            self.locks[number as usize].older = core::mem::replace(&mut pool.free, number);
+            held.newest = older;
+            held.count -= 1;
+            pool.shared -= u32::from(held.count as usize >= RESERVED);
+        }
+        if held.count == 0 {
+            *held = Held::NONE;
+        }
+    }
+}

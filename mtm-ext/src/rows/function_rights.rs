@@ -387,6 +387,7 @@ impl Path {
             unsafe { bytes(pg_sys::GetConfigOptionResetString(c"search_path".as_ptr())) }
         });
         let others = others(owner);
+        let in_use = in_use(&others);
         let (mut whole, mut safe, mut open) = (Vec::new(), Vec::new(), Vec::new());
         for name in names(&given) {
             let name = match &name[..] {
@@ -410,7 +411,7 @@ impl Path {
                 compat::may_create_in_schema(schema, *role)
                     || compat::is_owner_of_schema(schema, *role)
             };
-            if !others.iter().any(creates) && !namesakes::has_objects_of(schema, &others) {
+            if !in_use.iter().any(creates) && !namesakes::has_objects_of(schema, &others) {
                 safe.push(quoted(&name));
             } else {
                 open.push(schema);
@@ -436,21 +437,28 @@ fn names(path: &[u8]) -> Vec<Vec<u8>> {
     }
 }
 
-/// Roles that cannot act as this one, but as which somebody may act.
+/// Roles that cannot act as this one. Also the server's own: what a member has made as one of them outlasts his membership.
 fn others(owner: pg_sys::Oid) -> Vec<pg_sys::Oid> {
     let mut found = catalog::roles();
-    // The server's own ones are nobody, and who belongs to them is in the list himself.
-    found.retain(|role| role.to_u32() >= pg_sys::FirstNormalObjectId);
     // SAFETY: inside a transaction; catalog look-ups.
-    unsafe {
-        found.push(rights::owner_of_database());
-        found.retain(|role| !pg_sys::has_privs_of_role(*role, owner));
-        // The owner of the database is its only member, which is written nowhere.
-        if found.contains(&rights::owner_of_database()) {
-            found.push(pg_sys::Oid::from(pg_sys::ROLE_PG_DATABASE_OWNER));
-        }
-    }
+    found.retain(|role| unsafe { !pg_sys::has_privs_of_role(*role, owner) });
     found
+}
+
+/// Those of them as which somebody may act now: the server's own ones only by a member, who need not inherit from them.
+fn in_use(others: &[pg_sys::Oid]) -> Vec<pg_sys::Oid> {
+    let (mut users, own): (Vec<_>, Vec<_>) =
+        others.iter().copied().partition(|role| role.to_u32() >= pg_sys::FirstNormalObjectId);
+    // SAFETY: inside a transaction; catalog look-ups. The server remembers the roles of one member at a time.
+    let roles_of = |user: &pg_sys::Oid| {
+        let user = *user;
+        own.iter()
+            .copied()
+            .filter(move |role| unsafe { pg_sys::is_member_of_role_nosuper(user, *role) })
+    };
+    let used: BTreeSet<u32> = users.iter().flat_map(roles_of).map(pg_sys::Oid::to_u32).collect();
+    users.extend(used.into_iter().map(pg_sys::Oid::from));
+    users
 }
 
 fn register() {

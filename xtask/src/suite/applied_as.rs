@@ -11,6 +11,7 @@ checks!("applied_as":
     triggers_of_truncated_tables,
     periods_of_foreign_keys,
     functions_in_the_way,
+    functions_of_predefined_roles,
     other_objects_in_the_way,
     namesakes_come_and_go,
     definers_without_a_path,
@@ -180,6 +181,33 @@ fn functions_in_the_way(a: &Arena) -> Result<()> {
     a.run(2, insert)?;
     a.expect("SELECT count(*) FROM ap_keyed", "2")?;
     a.run(1, GONE).map(drop)
+}
+
+/// What a member makes as one of the server's own roles is his, too, also when he is a member no more.
+fn functions_of_predefined_roles(a: &Arena) -> Result<()> {
+    let own = Arena::new(a.cluster.another("ap-predefined", &[])?);
+    make_roles(&own)?;
+    own.run(1, "ALTER DATABASE mtm RESET search_path")?;
+    // A worker ends after it has called a function for a statement. The next one has the new path.
+    own.run(
+        1,
+        "CREATE ROLE ap_admin SUPERUSER; ALTER ROLE ap_alice NOINHERIT; GRANT pg_monitor TO ap_alice; SET ROLE ap_admin;
+         CREATE FUNCTION same(n int) RETURNS int IMMUTABLE RETURN n;
+         CREATE FUNCTION uses(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE SET search_path = public AS 'BEGIN RETURN same(n); END';
+         CREATE TABLE t(id int PRIMARY KEY); INSERT INTO t VALUES (0); CREATE INDEX ON t (uses(id));
+         ALTER FUNCTION uses RESET search_path; GRANT INSERT ON t TO ap_alice; CREATE SCHEMA ap_admin AUTHORIZATION pg_monitor;
+         SET ROLE pg_monitor; CREATE FUNCTION ap_admin.same(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS
+           'BEGIN RETURN n * public.ap_says(''same''); END'",
+    )?;
+    let said = Said::now(&own);
+    for before in
+        ["SELECT", "REVOKE pg_monitor FROM ap_alice; ALTER SCHEMA ap_admin OWNER TO ap_admin"]
+    {
+        own.run(1, before)?;
+        own.run(1, "DELETE FROM t; SET ROLE ap_alice; INSERT INTO t VALUES (1)")?;
+        ensure!(said.since(&own)?.is_empty(), "her function was called");
+    }
+    own.cluster.destroy()
 }
 
 /// Also those that are forced on the owner of a view, which nodes' own queries pass.

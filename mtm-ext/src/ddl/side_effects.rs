@@ -5,12 +5,14 @@
 //! do something else on each of them, and make them differ. In a schema change, which can still be refused, that
 //! is an error. Where rows are applied, what the function has written on the origin comes from there, and
 //! here it writes nothing. The same holds for autovacuum, which comes by on each node when it likes. What is
-//! seen only when it is too late to leave it out is an error there, too.
+//! seen only when it is too late to leave it out is an error there, too, and so is a write of another role's SECURITY
+//! DEFINER function.
 
 use super::watched::{self, are_watched, refuse};
 use super::{capture, classify};
 use crate::pg::parse::{elements, tag, written_relations};
-use crate::pg::sqlrun;
+use crate::pg::rights::{self, User};
+use crate::pg::{sqlrun, xact};
 use crate::transaction::writes_past_cluster;
 use pgrx::pg_sys::{self, NodeTag};
 use std::ffi::c_char;
@@ -25,10 +27,29 @@ pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> 
     unsafe { crate::rows::found_functions::check_reads((*desc).plannedstmt) };
     // SAFETY: likewise.
     match unsafe { written(desc) } {
-        Some(table) if watched::refuses() => {
+        Some(table) if !may_leave_out() => {
             refuse(&format!("rows of table \"{}\"", sqlrun::relation_name(table)))
         }
         table => table.is_some(),
+    }
+}
+
+/// Whether a write is left out, and no error. A function that has another role's rights may rely on it to fail, as for a
+/// token that is used once: its caller would get what one server never gives him.
+fn may_leave_out() -> bool {
+    if watched::refuses() {
+        return false;
+    }
+    let user = User::current();
+    if xact::is_autovacuum() {
+        // It acts as the table's owner without this mark, which SECURITY DEFINER sets.
+        return user.security_context() & pg_sys::SECURITY_LOCAL_USERID_CHANGE == 0;
+    }
+    // SAFETY: a look-up inside a transaction.
+    let has_these_rights = |role| unsafe { pg_sys::has_privs_of_role(role, user.role()) };
+    match [rights::acting_for(), crate::rows::shared_caches::owner()] {
+        [None, None] => has_these_rights(rights::outer_role()),
+        callers => user == User::nobody() || callers.into_iter().flatten().any(has_these_rights),
     }
 }
 
@@ -129,7 +150,7 @@ pub(super) unsafe fn skips_statement(
                 || capture::concerns_others(pstmt, query, false)
                 || copies_past_triggers((*pstmt).utilityStmt)
         };
-    if writes && watched::refuses() {
+    if writes && !may_leave_out() {
         refuse("what all nodes have");
     }
     // SAFETY: the caller's promise.

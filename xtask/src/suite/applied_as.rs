@@ -5,7 +5,9 @@ use super::arena::Arena;
 use super::checks;
 use super::joining::{admin, own_cluster};
 use crate::host::major;
+use crate::wait::until;
 use anyhow::{Result, ensure};
+use std::time::Duration;
 
 checks!("applied_as":
     triggers_of_truncated_tables,
@@ -15,6 +17,7 @@ checks!("applied_as":
     other_objects_in_the_way,
     namesakes_come_and_go,
     definers_without_a_path,
+    definers_get_past_no_constraint,
     everybody_may_see_more_than_an_owner,
     functions_found_by_name,
     owners_share_no_interpreter,
@@ -495,6 +498,42 @@ fn definers_without_a_path(a: &Arena) -> Result<()> {
     ensure!(refused.state == "42501" && refused.message.contains("ap_defines"), "{refused}");
     a.run(1, "ALTER FUNCTION ap_defines SET search_path = public")?;
     a.run(2, insert)?;
+    a.run(1, GONE).map(drop)
+}
+
+/// A write that is left out cannot fail. So an index must not reach one of another role, which is to stop its caller.
+fn definers_get_past_no_constraint(a: &Arena) -> Result<()> {
+    make_roles(a)?;
+    a.run(
+        1,
+        "SET ROLE ap_bob; CREATE TABLE ap_bob.used(token int PRIMARY KEY); INSERT INTO ap_bob.used VALUES (1);
+         CREATE FUNCTION ap_bob.redeem(token int) RETURNS int SECURITY DEFINER SET search_path = pg_catalog LANGUAGE plpgsql AS
+           $$ BEGIN INSERT INTO ap_bob.used VALUES (token); RETURN public.ap_says('redeemed'); END $$;
+         SET ROLE ap_alice; CREATE FUNCTION ap_alice.f(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+           IF n = 1 AND inet_client_port() IS NULL OR EXISTS (SELECT FROM pg_stat_progress_analyze WHERE pid = pg_backend_pid())
+           THEN PERFORM public.ap_says('tries'); PERFORM ap_bob.redeem(1); END IF; RETURN n; END $$;
+         CREATE TABLE ap_alice.t(id int PRIMARY KEY) WITH (autovacuum_analyze_threshold = 0);
+         CREATE INDEX ON ap_alice.t (ap_alice.f(id))",
+    )?;
+    let said = Said::now(a);
+    let refused = a.on(2)?.refused("SET ROLE ap_alice; INSERT INTO ap_alice.t VALUES (1)")?;
+    ensure!(refused.state == "0A000" && refused.message.contains("used"), "{refused}");
+    let naptime = |to: &str| {
+        a.run(3, &format!("ALTER SYSTEM SET autovacuum_naptime = {to}"))?;
+        a.run(3, "SELECT pg_reload_conf()")
+    };
+    a.run(3, "SET ROLE ap_alice; INSERT INTO ap_alice.t VALUES (2)")?;
+    let (later, log) = (Said::now(a), &a.cluster.node(3)?.log);
+    naptime("1")?;
+    let came = until("autovacuum is refused", Duration::from_mins(1), || {
+        let log = std::fs::read(log)?;
+        let log = String::from_utf8_lossy(&log[later.0[2]..]);
+        Ok((log.contains("cannot change rows of") || log.contains("ap: redeemed")).then_some(()))
+    });
+    naptime("DEFAULT")?;
+    let heard = said.since(a)?;
+    ensure!(heard.iter().all(|(_, text)| text.starts_with("tries")), "{heard:?}");
+    came?;
     a.run(1, GONE).map(drop)
 }
 

@@ -96,6 +96,17 @@ impl Strength {
     }
 }
 
+/// What a row is locked for. Each includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Purpose {
+    /// To see whether it stays, as a unique index does: that waits only for who changes it, and keeps nobody waiting.
+    Check = 0,
+    /// To keep it as it is.
+    Hold = 1,
+    /// To insert, update or delete it.
+    Change = 2,
+}
+
 /// When somebody asked. The earlier one goes first, and no two are the same.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket {
@@ -116,6 +127,8 @@ pub struct Request {
     pub row: Row,
     /// How.
     pub strength: Strength,
+    /// What for.
+    pub purpose: Purpose,
     /// How it has the row already, and keeps it whatever is answered.
     pub has: Option<Strength>,
     /// Whether it wants to borrow other rows of the table, too.
@@ -123,14 +136,18 @@ pub struct Request {
 }
 
 impl Request {
-    fn meets(&self, row: Row, strength: Strength) -> bool {
-        self.row == row && self.strength.excludes(strength)
+    /// Whether it waits for this lock of its row.
+    fn waits_for(&self, lock: &Lock) -> bool {
+        let least = if self.purpose == Purpose::Check { Purpose::Change } else { Purpose::Hold };
+        lock.purpose >= least && self.strength.excludes(lock.strength)
     }
 
     /// Whether another request waits for this one. Not if it keeps this one waiting in any case.
     fn comes_before(&self, other: &Self) -> bool {
         self.ticket < other.ticket
-            && other.meets(self.row, self.strength)
+            && self.purpose.min(other.purpose) > Purpose::Check
+            && self.row == other.row
+            && self.strength.excludes(other.strength)
             && !other.has.is_some_and(|has| has.excludes(self.strength))
     }
 }
@@ -394,7 +411,7 @@ impl LockManager<'_> {
 
     /// The locks that keep this request waiting.
     fn holders<'s>(&'s self, request: &'s Request) -> impl Iterator<Item = &'s Lock> {
-        self.locks_on(request.row).filter(|lock| request.meets(lock.row, lock.strength))
+        self.locks_on(request.row).filter(|lock| request.waits_for(lock))
     }
 
     /// The requests of this node that come before it.
@@ -415,19 +432,36 @@ impl LockManager<'_> {
         self.has_room(at, 2) && self.places[at].loans.may_ask(2)
     }
 
+    /// The strongest way in which the process at `at` has a row for this purpose.
+    fn has(&self, at: usize, row: Row, purpose: Purpose) -> Option<Strength> {
+        let own = self.locks_on(row).filter(|lock| lock.place as usize == at);
+        own.filter(|lock| lock.purpose >= purpose).map(|lock| lock.strength).max()
+    }
+
+    /// Whether the process at `at` would have to ask somebody for a row, if it has room for it.
+    pub fn must_ask(&mut self, at: usize, row: Row, strength: Strength, others: NodeSet) -> bool {
+        let free = self.shared.table(row.table).free[strength as usize];
+        let lenders = self.places[at].loans.lenders(row, strength);
+        !others.difference(free).difference(lenders).without(self.me).is_empty()
+            && self.has(at, row, Purpose::Hold) < Some(strength)
+    }
+
     /// The process at `at` is about to change or lock a row. `others` take part in the cluster.
     pub fn want(
         &mut self,
         at: usize,
         row: Row,
-        strength: Strength,
+        (strength, purpose): (Strength, Purpose),
         others: NodeSet,
         now: Instant,
     ) -> Wish {
         self.places[at].wanted = None;
-        let locks = self.locks_on(row).filter(|lock| lock.place as usize == at);
-        let has = locks.map(|lock| lock.strength).max();
+        if self.has(at, row, purpose) >= Some(strength) {
+            return Wish::Has;
+        }
+        let has = self.has(at, row, Purpose::Hold);
         if has >= Some(strength) {
+            self.take(at, row, strength, purpose);
             return Wish::Has;
         }
         let table = self.shared.table(row.table);
@@ -440,11 +474,11 @@ impl LockManager<'_> {
             return Wish::TooMany;
         }
         if !asks {
-            self.take(at, row, strength);
+            self.take(at, row, strength, purpose);
             return Wish::Has;
         }
         let is_batch = self.places[at].loans.ask(row, strength);
-        let request = Request { ticket: self.ticket(at), row, strength, has, is_batch };
+        let request = Request { ticket: self.ticket(at), row, strength, purpose, has, is_batch };
         self.places[at].wanted = Some(Wanted::new(request, missing, others));
         Wish::Asks(request, missing)
     }
@@ -463,7 +497,7 @@ impl LockManager<'_> {
         if !missing.is_empty() {
             return Standing::Deadlock;
         }
-        self.take(at, request.row, request.strength);
+        self.take(at, request.row, request.strength, request.purpose);
         Standing::Has
     }
 

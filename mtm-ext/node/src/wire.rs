@@ -279,8 +279,16 @@ mod tests {
         let ticket = Ticket { clock: xid.0, node: origin, place: generation.0 as u32 };
         let row = Row { table: generation.0, key: xid.0 };
         let has = (xid.0 % 3 == 0).then_some(Strength::KeyShare);
-        let request =
-            Request { ticket, row, strength: Strength::NoKeyUpdate, has, is_batch: xid.0 % 7 < 3 };
+        use crate::lock_manager::Purpose::{Change, Check, Hold};
+        let purpose = [Check, Hold, Change][generation.0 as usize % 3];
+        let request = Request {
+            ticket,
+            row,
+            strength: Strength::NoKeyUpdate,
+            purpose,
+            has,
+            is_batch: xid.0 % 7 < 3,
+        };
         let search = Search { victim: ticket, number: parts.which, hops: 7 };
         match (parts.which, xid.0 % 2) {
             (13, 0) => LockMessage::Ask(request),

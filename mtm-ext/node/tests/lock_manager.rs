@@ -2,8 +2,8 @@
 
 use mtm_core::{Instant, NodeId, NodeSet, Rng};
 use mtm_node::lock_manager::{
-    ASK_AGAIN_US, Found, Lock, LockManager, LockMessage, Place, RESERVED, Request, Row, Shared,
-    Standing, Strength, Wish,
+    ASK_AGAIN_US, Found, Lock, LockManager, LockMessage, Place, Purpose, RESERVED, Request, Row,
+    Shared, Standing, Strength, Wish,
 };
 
 const PLACES: usize = 4;
@@ -241,7 +241,7 @@ impl World {
         let (alive, now) = (self.alive, Instant(self.now));
         match self.nodes[node].clients[at].is_single {
             true => self.manager(node).want_optimistically(at, row, alive, now),
-            false => self.manager(node).want(at, row, strength, alive, now),
+            false => self.manager(node).want(at, row, (strength, Purpose::Change), alive, now),
         }
     }
 
@@ -555,7 +555,7 @@ fn who_goes_with_the_holder_of_a_row_passes_who_waits_for_him() {
         let (alive, now) = (world.alive, Instant(world.now));
         let mut gets = |node: usize, strength| {
             if let Wish::Asks(request, others) =
-                world.manager(node).want(0, row, strength, alive, now)
+                world.manager(node).want(0, row, (strength, Purpose::Change), alive, now)
             {
                 for other in others {
                     let answer = world.answer(other.index(), request);
@@ -569,6 +569,31 @@ fn who_goes_with_the_holder_of_a_row_passes_who_waits_for_him() {
 }
 
 #[test]
+fn a_check_waits_only_for_who_changes_its_row() {
+    use Purpose::{Change, Check, Hold};
+    let row = Row { table: 7, key: 1 };
+    for (first, comes, passes) in [
+        (&[Hold][..], Check, true),
+        (&[Change], Check, false),
+        (&[Hold, Change], Check, false),
+        (&[Check], Change, true),
+        (&[Check, Hold], Change, false),
+    ] {
+        let mut world = World::new(1, 3, 1, false);
+        let (alive, now) = (world.alive, Instant(world.now));
+        let mut gets = |node: usize, purpose| {
+            let wish = world.manager(node).want(0, row, (Strength::Update, purpose), alive, now);
+            world.gets(node, 0, wish)
+        };
+        assert!(first.iter().all(|purpose| gets(0, *purpose)));
+        if comes == Check {
+            assert!(!gets(2, Change), "somebody else stands in line");
+        }
+        assert_eq!(gets(1, comes), passes, "{comes:?} after {first:?}");
+    }
+}
+
+#[test]
 fn foreign_keys_cost_no_messages_also_beside_one_node_that_updates() {
     let mut world = World::new(1, 3, 1, false);
     world.now = 10_000_000;
@@ -577,7 +602,8 @@ fn foreign_keys_cost_no_messages_also_beside_one_node_that_updates() {
     let wishes = [(0, Strength::NoKeyUpdate), (1, Strength::KeyShare), (2, Strength::KeyShare)];
     for (key, (node, strength)) in (0..1_000).zip(wishes.into_iter().cycle()) {
         let (row, now) = (Row { table: 7, key }, Instant(world.now));
-        if let Wish::Asks(request, others) = world.manager(node).want(0, row, strength, alive, now)
+        if let Wish::Asks(request, others) =
+            world.manager(node).want(0, row, (strength, Purpose::Change), alive, now)
         {
             asked += 1;
             for other in others {
@@ -590,7 +616,7 @@ fn foreign_keys_cost_no_messages_also_beside_one_node_that_updates() {
     }
     assert!(asked <= 6, "asked {asked} times");
     let (row, now) = (Row { table: 7, key: 1 }, Instant(world.now));
-    let wish = world.manager(0).want(0, row, Strength::Update, alive, now);
+    let wish = world.manager(0).want(0, row, (Strength::Update, Purpose::Change), alive, now);
     assert!(matches!(wish, Wish::Asks(_, nodes) if nodes.len() == 2), "a DELETE: {wish:?}");
 }
 
@@ -625,7 +651,7 @@ fn a_table_that_one_node_uses_costs_no_messages() {
         let now = Instant(world.now);
         let row = Row { table: 7, key };
         if let Wish::Asks(request, nodes) =
-            world.manager(0).want(0, row, Strength::Update, alive, now)
+            world.manager(0).want(0, row, (Strength::Update, Purpose::Change), alive, now)
         {
             asked += 1;
             for node in nodes {
@@ -639,11 +665,11 @@ fn a_table_that_one_node_uses_costs_no_messages() {
     assert_eq!(asked, 1);
     // Until another one wants a row of it.
     let (row, now) = (Row { table: 7, key: 1 }, Instant(world.now));
-    let wish = world.manager(1).want(0, row, Strength::Update, alive, now);
+    let wish = world.manager(1).want(0, row, (Strength::Update, Purpose::Change), alive, now);
     assert!(matches!(wish, Wish::Asks(..)), "{wish:?}");
     let Wish::Asks(request, _) = wish else { return };
     let granted = LockMessage::Granted { ticket: request.ticket, table: None, stripes: u64::MAX };
     assert_eq!(world.answer(0, request), granted, "this node uses the table");
-    let wish = world.manager(0).want(0, row, Strength::Update, alive, now);
+    let wish = world.manager(0).want(0, row, (Strength::Update, Purpose::Change), alive, now);
     assert!(matches!(wish, Wish::Asks(_, nodes) if nodes == NodeSet::only(id(1))), "{wish:?}");
 }

@@ -2,8 +2,8 @@
 
 use mtm_core::{Instant, NodeId, NodeSet, Rng};
 use mtm_node::lock_manager::{
-    Awaiting, Found, Lock, LockManager, LockMessage, Locker, Met, Place, RESERVED, Row, Search,
-    Shared, Strength, Ticket, Wish, table_bit,
+    Awaiting, Found, Lock, LockManager, LockMessage, Locker, Met, Place, Purpose, RESERVED, Row,
+    Search, Shared, Strength, Ticket, Wish, table_bit,
 };
 use std::collections::BTreeSet;
 
@@ -79,7 +79,13 @@ impl World {
         if wait == Wait::Row {
             let (row, how, now) =
                 (Row { table: 1, key: 1 + t as u64 }, Strength::Update, Instant(1));
-            let wish = self.manager(here).want(t, row, how, NodeSet::only(id(there)), now);
+            let wish = self.manager(here).want(
+                t,
+                row,
+                (how, Purpose::Change),
+                NodeSet::only(id(there)),
+                now,
+            );
             return assert!(matches!(wish, Wish::Asks(..)));
         }
         let (locker, from, to) =

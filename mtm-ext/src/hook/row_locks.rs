@@ -10,7 +10,7 @@ use crate::{guc, report};
 use core::cell::{Cell, RefCell};
 use mtm_core::{Instant, NodeId, NodeSet};
 use mtm_node::lock_manager::{
-    ASK_AGAIN_US, LockManager, LockMessage, Request, Row, Standing, Strength, Ticket, Wish,
+    ASK_AGAIN_US, LockManager, LockMessage, Purpose, Request, Row, Standing, Strength, Ticket, Wish,
 };
 use mtm_node::protocol::Protocol;
 use pgrx::PgSqlErrorCode;
@@ -32,15 +32,20 @@ fn most() -> u32 {
 }
 
 /// Locks a row on all nodes. An ERROR if that cannot be, as the server's own.
-pub fn lock(row: Row, strength: Strength, policy: Policy) -> Got {
+pub fn lock(row: Row, (strength, purpose): (Strength, Purpose), policy: Policy) -> Got {
     let (me, peers) = (proc::my_procno() as usize, shmem::header().peers_set());
+    if policy == Policy::Unasked
+        && shmem::row_locks(|locks| locks.must_ask(me, row, strength, peers))
+    {
+        return Got::Busy;
+    }
     LOCKS.set(true);
     let (wish, is_optimistic) = shmem::row_locks(|locks| match (policy, strength) {
         _ if locks.count(me) >= most() => (Wish::TooMany, false),
         (Policy::Optimistic, Strength::NoKeyUpdate) => {
             (locks.want_optimistically(me, row, peers, proc::now()), locks.is_optimistic(me))
         }
-        _ => (locks.want(me, row, strength, peers, proc::now()), false),
+        _ => (locks.want(me, row, (strength, purpose), peers, proc::now()), false),
     });
     if is_optimistic {
         statement_retry::relies_on_it();

@@ -23,7 +23,7 @@ use crate::pg::parse::oids;
 use core::cell::RefCell;
 use core::ffi::{CStr, c_int, c_void};
 use hashes::{Hashed, add_value, hashed, name_of};
-use mtm_node::lock_manager::{Row, Strength};
+use mtm_node::lock_manager::{Purpose, Row, Strength};
 use pgrx::pg_sys::{self, CmdType, LockTupleMode, LockWaitPolicy, NodeTag, Oid};
 
 type Execute = unsafe extern "C-unwind" fn(*mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot;
@@ -298,8 +298,8 @@ unsafe fn lock_changed(
         let strength = || match updates && sets_no_key(state, target)
             || change.is_some_and(|change| change.keeps_keys())
         {
-            true => Strength::NoKeyUpdate,
-            false => Strength::Update,
+            true => (Strength::NoKeyUpdate, Purpose::Change),
+            false => (Strength::Update, Purpose::Change),
         };
         let query = with_watched(plan, |watched| watched.query.take()).flatten();
         let policy = match query {
@@ -336,8 +336,8 @@ unsafe fn lock_merged(
     unsafe {
         let (plan, place) = ((*state).ps.lefttree, pg_sys::Datum::from(&raw mut (*row).tts_tid));
         let strength = || match updates && sets_no_key(state, info) {
-            true => Strength::NoKeyUpdate,
-            false => Strength::Update,
+            true => (Strength::NoKeyUpdate, Purpose::Change),
+            false => (Strength::Update, Purpose::Change),
         };
         if lock_at(plan, (*info).ri_RelationDesc, place, strength, Policy::Wait) == Got::Enough {
             with_watched(plan, |watched| watched.enough = true);
@@ -393,7 +393,9 @@ unsafe fn lock_marked(
                 let had = (callbacks().rows_locked)();
                 with_watched(plan, |watched| _ = watched.before_skippable.get_or_insert(had));
             }
-            if lock_at(plan, (*mark).relation, place, || strength, policy) == Got::Busy {
+            if lock_at(plan, (*mark).relation, place, || (strength, Purpose::Hold), policy)
+                == Got::Busy
+            {
                 if (*mark).waitPolicy == LockWaitPolicy::LockWaitSkip {
                     return false;
                 }
@@ -422,7 +424,7 @@ unsafe fn lock_at(
     plan: *mut pg_sys::PlanState,
     relation: pg_sys::Relation,
     place: pg_sys::Datum,
-    strength: impl FnOnce() -> Strength,
+    strength: impl FnOnce() -> (Strength, Purpose),
     policy: Policy,
 ) -> Got {
     // SAFETY: the caller's promise.

@@ -3,7 +3,7 @@
 
 use super::bgworker::Kind;
 use mtm_core::{Gid, LocalXid, NodeId};
-use mtm_node::lock_manager::{Row, Strength};
+use mtm_node::lock_manager::{Purpose, Row, Strength};
 use mtm_node::user::{Name, User};
 use mtm_paxos::commit::Decree;
 use std::sync::OnceLock;
@@ -39,7 +39,7 @@ pub struct Callbacks {
     /// Whether rows that this session changes are asked for on other nodes.
     pub locks_rows: fn() -> bool,
     /// Locks a row on all nodes.
-    pub lock_row: fn(Row, Strength, Policy) -> Got,
+    pub lock_row: fn(Row, (Strength, Purpose), Policy) -> Got,
     /// This session has waited long for its proxies: searches for a deadlock.
     pub search_users: fn(),
     /// How many rows this session's transaction has locked.
@@ -110,6 +110,8 @@ pub enum Policy {
     Wait,
     /// Say so at once.
     Ask,
+    /// Take it only if nobody has to be asked; otherwise it counts as busy.
+    Unasked,
     /// Wait, or leave it to the votes: the statement can be executed again (specs/adr/0316).
     Optimistic,
 }

@@ -26,6 +26,9 @@ checks!("value_waits":
     values_of_copy,
     slots_of_a_counter,
     a_row_that_leaves_a_partial_index,
+    a_value_that_is_given_up,
+    a_value_that_is_given_up_and_taken_again,
+    a_row_that_is_only_locked_keeps_no_insert_waiting,
 );
 
 /// The second statement waits for the first one's COMMIT; how it ends.
@@ -402,5 +405,70 @@ fn a_row_that_leaves_a_partial_index(a: &Arena) -> Result<()> {
     )?;
     let got = after(a, "UPDATE vw_queue SET queued = false", queue)?;
     ensure!(got == "a", "it was not queued again");
+    Ok(())
+}
+
+fn accounts(a: &Arena, name: &str) -> Result<()> {
+    a.run(
+        1,
+        &format!(
+            "CREATE TABLE {name}(id serial PRIMARY KEY, name text UNIQUE, mail text, active bool DEFAULT true);
+             CREATE UNIQUE INDEX ON {name} (lower(mail)) WHERE active;
+             INSERT INTO {name}(name, mail) SELECT g, g FROM generate_series(1, 9) g"
+        ),
+    )?;
+    Ok(())
+}
+
+/// Who wants it waits, and gets it.
+fn a_value_that_is_given_up(a: &Arena) -> Result<()> {
+    accounts(a, "vw_left")?;
+    for (first, second) in [
+        ("DELETE FROM vw_left WHERE name = '1'", "INSERT INTO vw_left(name) VALUES ('1')"),
+        (
+            "UPDATE vw_left SET name = 'a' WHERE name = '2'",
+            "INSERT INTO vw_left(name) VALUES ('2')",
+        ),
+        (
+            "UPDATE vw_left SET active = false WHERE name = '3'",
+            "INSERT INTO vw_left(mail) VALUES ('3')",
+        ),
+        ("DELETE FROM vw_left WHERE name = '4'", "UPDATE vw_left SET name = '4' WHERE name = '5'"),
+        (
+            "SELECT FROM vw_left WHERE name = '6' FOR UPDATE; DELETE FROM vw_left WHERE name = '6'",
+            "INSERT INTO vw_left(name, mail) VALUES ('b', '6') ON CONFLICT (name) DO NOTHING",
+        ),
+    ] {
+        let got = after(a, first, &format!("{second} RETURNING 'taken'"))?;
+        ensure!(got == "taken", "{second} after {first}: {got}");
+    }
+    Ok(())
+}
+
+/// Who waits for it is not in the way, or that would be a deadlock.
+fn a_value_that_is_given_up_and_taken_again(a: &Arena) -> Result<()> {
+    accounts(a, "vw_again")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    let insert = "INSERT INTO vw_again(name) VALUES ('1')";
+    for end in [&format!("{insert}; COMMIT"), "ROLLBACK"] {
+        one.run("BEGIN; DELETE FROM vw_again WHERE name = '1'")?;
+        let outcome = while_waits(a, 2, &two, insert, || Ok(one.run(end).map(drop)?))?;
+        ensure!(outcome.as_ref().is_err_and(|error| error.state == "23505"), "{end}: {outcome:?}");
+    }
+    Ok(())
+}
+
+fn a_row_that_is_only_locked_keeps_no_insert_waiting(a: &Arena) -> Result<()> {
+    accounts(a, "vw_held")?;
+    let lock = "SELECT FROM vw_held FOR UPDATE";
+    let insert = "INSERT INTO vw_held(name) VALUES ('1')";
+    passes(a, lock, &format!("{insert} ON CONFLICT DO NOTHING"))?;
+    passes(a, lock, "INSERT INTO vw_held SELECT id FROM vw_held ON CONFLICT (id) DO NOTHING")?;
+    for insert in [insert, "INSERT INTO vw_held SELECT min(id) FROM vw_held"] {
+        let caught = format!(
+            "DO $$BEGIN {insert}; ASSERT false; EXCEPTION WHEN unique_violation THEN NULL; END$$"
+        );
+        passes(a, lock, &caught)?;
+    }
     Ok(())
 }

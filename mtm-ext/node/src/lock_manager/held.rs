@@ -1,6 +1,6 @@
 //! The locks that this node's transactions have: one pool for all, found by their row and listed by their process.
 
-use super::{LockManager, Row, Strength};
+use super::{LockManager, Purpose, Row, Strength};
 
 /// So many locks of the pool are kept for each process.
 pub const RESERVED: usize = 256;
@@ -23,6 +23,7 @@ pub const fn pool_size(places: usize) -> usize {
 pub struct Lock {
     pub(super) row: Row,
     pub(super) strength: Strength,
+    pub(super) purpose: Purpose,
     /// The process that has it.
     pub(super) place: u32,
     /// The one that it took before; of a free lock, the next free one.
@@ -36,6 +37,7 @@ impl Lock {
     pub const FREE: Self = Self {
         row: Row { table: 0, key: 0 },
         strength: Strength::KeyShare,
+        purpose: Purpose::Check,
         place: 0,
         older: END,
         next: END,
@@ -113,7 +115,7 @@ impl LockManager<'_> {
     }
 
     /// Gives a lock to the process at `at`, unless there is no room.
-    pub(super) fn take(&mut self, at: usize, row: Row, strength: Strength) {
+    pub(super) fn take(&mut self, at: usize, row: Row, strength: Strength, purpose: Purpose) {
         if !self.has_room(at, 1) {
             return;
         }
@@ -127,7 +129,8 @@ impl LockManager<'_> {
         };
         let older = core::mem::replace(&mut held.newest, number);
         let next = core::mem::replace(&mut pool.buckets[bucket(row)], number);
-        self.locks[number as usize] = Lock { row, strength, place: at as u32, older, next };
+        self.locks[number as usize] =
+            Lock { row, strength, purpose, place: at as u32, older, next };
         pool.shared += u32::from(held.count as usize >= RESERVED);
         held.count += 1;
         held.tables |= bit(row.table);

@@ -1,6 +1,6 @@
 //! What nodes say to each other about row locks, and its bytes.
 
-use super::{Request, Row, Rows, Search, Strength, Ticket};
+use super::{Purpose, Request, Row, Rows, Search, Strength, Ticket};
 use mtm_core::Gid;
 use mtm_core::wire::{DecodeError, DecodeErrorKind, Reader, Writer};
 
@@ -79,6 +79,7 @@ impl Request {
         w.u64(self.row.table);
         w.u64(self.row.key);
         w.u8(self.strength as u8);
+        w.u8(self.purpose as u8);
         Strength::encode(self.has, w);
         w.u8(self.is_batch.into());
     }
@@ -88,10 +89,13 @@ impl Request {
         let row = Row { table: r.u64()?, key: r.u64()? };
         let unknown = r.error(DecodeErrorKind::Unknown("strength of a lock"));
         let strength = Strength::from_number(r.u8()?).ok_or(unknown)?;
+        let unknown = r.error(DecodeErrorKind::Unknown("purpose of a lock"));
+        let purposes = [Purpose::Check, Purpose::Hold, Purpose::Change];
+        let purpose = *purposes.get(usize::from(r.u8()?)).ok_or(unknown)?;
         let has = Strength::decode(r)?;
         let unknown = r.error(DecodeErrorKind::Unknown("kind of a request"));
         let is_batch = *[false, true].get(usize::from(r.u8()?)).ok_or(unknown)?;
-        Ok(Self { ticket, row, strength, has, is_batch })
+        Ok(Self { ticket, row, strength, purpose, has, is_batch })
     }
 }
 

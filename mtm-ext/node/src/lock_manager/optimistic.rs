@@ -4,7 +4,7 @@
 //! a table are divided into 64 stripes. With its answer a node names the stripes in which it has no such lock, and its own
 //! request takes one back.
 
-use super::{LockManager, Request, Row, Strength, UNUSED_US, Wish};
+use super::{LockManager, Purpose, Request, Row, Strength, UNUSED_US, Wish};
 use mtm_core::{Instant, MAX_NODES, NodeId, NodeSet};
 
 /// How an optimistic lock has its row.
@@ -77,12 +77,12 @@ impl LockManager<'_> {
         others: NodeSet,
         now: Instant,
     ) -> Wish {
-        let wish = self.want(at, row, STRENGTH, others, now);
+        let wish = self.want(at, row, (STRENGTH, Purpose::Change), others, now);
         let Wish::Asks(_, nodes) = wish else { return wish };
         if self.count(at) > 0 || !self.shared.table(row.table).stripes.admit(row, nodes, now) {
             return wish;
         }
-        self.take(at, row, STRENGTH);
+        self.take(at, row, STRENGTH, Purpose::Change);
         (self.places[at].wanted, self.places[at].is_optimistic) = (None, true);
         Wish::Has
     }

@@ -14,7 +14,7 @@ use crate::pg::{lockwait, proc, shmem, timeouts};
 use crate::report;
 use core::cell::{Cell, RefCell};
 use mtm_core::{Gid, Instant};
-use mtm_node::lock_manager::{Awaiting, Locker, Row, Strength};
+use mtm_node::lock_manager::{Awaiting, Locker, Purpose, Row, Strength};
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
 use std::collections::HashMap;
@@ -122,7 +122,8 @@ fn exclude_lockers(places: &[(Place, bool)], policy: Policy) {
     for (place, _) in places.iter().filter(|(_, may_lock)| *may_lock) {
         // No row has this name: those of rows are hashes of their keys in a table without it.
         let name = row_wait::hash_name(&[&place.schema[..], b"\0"].concat(), &place.name);
-        if (callbacks().lock_row)(Row::whole(name), strength(place.mode), policy) == Got::Busy {
+        let how = (strength(place.mode), Purpose::Hold);
+        if (callbacks().lock_row)(Row::whole(name), how, policy) == Got::Busy {
             refuse(place);
         }
     }

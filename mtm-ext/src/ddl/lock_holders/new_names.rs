@@ -5,7 +5,7 @@ use crate::locks::row_wait::hash_name;
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::compat;
 use crate::pg::parse::{bytes, c_text, tag};
-use mtm_node::lock_manager::{Row, Strength};
+use mtm_node::lock_manager::{Purpose, Row, Strength};
 use mtm_node::reach::Reach;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 
@@ -34,7 +34,8 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
     }
     // No table has an empty name. So a node that alone creates things asks nobody.
     let row = Row { table: hash_name(b"", b""), key: name.key() };
-    if (callbacks().lock_row)(row, Strength::Update, Policy::Wait) != Got::Asked {
+    if (callbacks().lock_row)(row, (Strength::Update, Purpose::Change), Policy::Wait) != Got::Asked
+    {
         return;
     }
     // Who had the name may be committed on its node only, and would appear here in the middle of the statement.

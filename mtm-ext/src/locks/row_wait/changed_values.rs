@@ -4,7 +4,7 @@
 //! plan of an UPDATE has the new values, and the projections of a MERGE's actions hand their rows over.
 
 use super::new_rows::{self, Source};
-use super::{Policy, Strength, check_options, compat, hidden, lock_at, with_watched};
+use super::{Policy, Purpose, Strength, check_options, compat, hidden, lock_at, with_watched};
 use crate::locks::shared_rows;
 use crate::pg::parse::elements;
 use core::ffi::c_int;
@@ -154,7 +154,8 @@ pub(super) unsafe fn lock(
             && !are_same(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new])
         {
             let place = pg_sys::Datum::from(&raw mut (*old).tts_tid);
-            lock_at((*state).ps.lefttree, relation, place, || Strength::Update, Policy::Wait);
+            let how = || (Strength::Update, Purpose::Change);
+            lock_at((*state).ps.lefttree, relation, place, how, Policy::Wait);
         }
         new_rows::lock(state, info, new, Source::Replaces(old));
     }

@@ -5,7 +5,7 @@
 
 use super::hashes::IndexHash;
 use super::new_rows::{is_unique, places};
-use super::{Row, Strength, callbacks, name_of, unique_values};
+use super::{Purpose, Row, Strength, callbacks, name_of, unique_values};
 use crate::locks::shared_rows;
 use crate::pg::callbacks::Policy;
 use crate::pg::parse::{elements, look_up, oids, tag};
@@ -210,7 +210,7 @@ unsafe extern "C-unwind" fn lock(
         match IndexHash::new(table, index, &*about).and_then(|hash| hash.of(values, nulls)) {
             Some(key) => {
                 let row = Row { table: name_of(table), key };
-                (callbacks().lock_row)(row, Strength::NoKeyUpdate, Policy::Wait);
+                (callbacks().lock_row)(row, (Strength::NoKeyUpdate, Purpose::Change), Policy::Wait);
             }
             None => INDEXES.with_borrow_mut(|all| all.retain(|one| *one != (*index).rd_id)),
         }

@@ -4,8 +4,8 @@
 
 use super::hashes::IndexHash;
 use super::{
-    Row, Strength, callbacks, changed_values, check_options, compat, name_of, row_at, sets_no_key,
-    unique_values, with_watched,
+    Purpose, Row, Strength, callbacks, changed_values, check_options, compat, name_of, row_at,
+    sets_no_key, unique_values, with_watched,
 };
 use crate::locks::shared_rows;
 use crate::pg::callbacks::{Got, Policy};
@@ -370,7 +370,7 @@ impl Target {
                 (OnConflictAction::ONCONFLICT_UPDATE, _) => return Got::Row,
                 _ => return Got::Enough,
             }
-            let lock_values = |indexes| self.lock_values(indexes, estate, new);
+            let lock_values = |indexes| self.lock_values(indexes, state, new);
             if !self.looks {
                 let got = lock_values(&self.arbiters);
                 return match got {
@@ -381,7 +381,8 @@ impl Target {
             let by_key = self.arbiters.iter().any(|unique| unique.hash.name == 0);
             let mut has_values = false;
             loop {
-                let mut met = compat::conflicting_row(info, new, estate);
+                let mut met =
+                    compat::conflicting_row(info, new, estate, (*info).ri_onConflictArbiterIndexes);
                 let row = met.as_mut().and_then(|place| {
                     let place = pg_sys::Datum::from(&raw mut *place);
                     row_at(plan, (*info).ri_RelationDesc, place)
@@ -392,7 +393,11 @@ impl Target {
                             // Whoever has the row may want the values yet. They are its own by now.
                             (callbacks().free_rows)(had);
                         }
-                        (callbacks().lock_row)(row, self.met, Policy::Wait)
+                        let purpose = match action {
+                            OnConflictAction::ONCONFLICT_NOTHING => Purpose::Check,
+                            _ => Purpose::Change,
+                        };
+                        (callbacks().lock_row)(row, (self.met, purpose), Policy::Wait)
                     }
                     None => {
                         has_values = true;
@@ -423,7 +428,7 @@ impl Target {
     unsafe fn lock_values(
         &self,
         indexes: &[Unique],
-        estate: *mut pg_sys::EState,
+        state: *mut pg_sys::ModifyTableState,
         new: *mut pg_sys::TupleTableSlot,
     ) -> Got {
         let (mut all, old) = (Got::Row, self.source.old());
@@ -437,17 +442,67 @@ impl Target {
                 continue;
             }
             // SAFETY: the caller's promise.
-            let name = |slot| unsafe { self.name_in(index, estate, slot) };
+            let name = |slot| unsafe { self.name_in(index, (*state).ps.state, slot) };
             let Some(row) = name(new).filter(|row| old.and_then(name) != Some(*row)) else {
                 continue;
             };
-            match (callbacks().lock_row)(row, self.new, Policy::Wait) {
+            let lock = |policy| (callbacks().lock_row)(row, (self.new, Purpose::Change), policy);
+            // What an index of ON CONFLICT meets has been looked for.
+            let is_arbiter = self.arbiters.iter().any(|arbiter| arbiter.at == index.at);
+            let got = match lock(if is_arbiter { Policy::Wait } else { Policy::Unasked }) {
+                // SAFETY: the caller's promise.
+                Got::Busy if unsafe { self.stays_taken(index, state, new) } => return Got::Asked,
+                Got::Busy => lock(Policy::Wait),
+                got => got,
+            };
+            match got {
                 Got::Row => {}
                 Got::Enough => return Got::Enough,
                 asked => all = asked,
             }
         }
         all
+    }
+
+    /// Whether another row has the new one's values of an index, also when whoever is changing it has ended: then the server
+    /// refuses the new one. They are not locked meanwhile, since he may want them again.
+    ///
+    /// # Safety
+    /// As [`Self::ask`].
+    unsafe fn stays_taken(
+        &self,
+        unique: &Unique,
+        state: *mut pg_sys::ModifyTableState,
+        new: *mut pg_sys::TupleTableSlot,
+    ) -> bool {
+        // SAFETY: the caller's promise. The index is prepared as for ON CONFLICT, which takes only such ones, and keeps
+        // that as long as the query runs. The row that is met has just been found.
+        unsafe {
+            let (estate, info) = ((*state).ps.state, self.info);
+            let index = *(*info).ri_IndexRelationDescs.add(unique.at);
+            let about = *(*info).ri_IndexRelationInfo.add(unique.at);
+            if (*(*index).rd_rel).relam != pg_sys::BTREE_AM_OID
+                || !(*(*index).rd_index).indimmediate
+                || !(*about).ii_ReadyForInserts
+            {
+                return false;
+            }
+            if (*about).ii_UniqueOps.is_null() {
+                let before = pg_sys::MemoryContextSwitchTo((*estate).es_query_cxt);
+                pg_sys::BuildSpeculativeIndexInfo(index, about);
+                pg_sys::MemoryContextSwitchTo(before);
+            }
+            let only = pg_sys::lappend_oid(core::ptr::null_mut(), (*index).rd_id);
+            let met = || compat::conflicting_row(info, new, estate, only);
+            let Some(mut place) = met() else { return false };
+            let place = pg_sys::Datum::from(&raw mut place);
+            if let Some(row) = row_at((*state).ps.lefttree, (*info).ri_RelationDesc, place) {
+                let had = (callbacks().rows_locked)();
+                (callbacks().lock_row)(row, (Strength::Share, Purpose::Check), Policy::Wait);
+                (callbacks().free_rows)(had);
+            }
+            met().is_some()
+        }
     }
 
     /// The name of a row's values in an index; `None` if they meet no others there.

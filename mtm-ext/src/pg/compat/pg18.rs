@@ -102,7 +102,7 @@ pub unsafe fn primary_key_index(table: pg_sys::Relation) -> pg_sys::Oid {
     unsafe { pg_sys::RelationGetPrimaryKeyIndex(table, false) }
 }
 
-/// A row that a new one meets in the indexes of its ON CONFLICT, after the end of a transaction that has just
+/// A row that a new one meets in these unique indexes, or in any, after the end of a transaction that has just
 /// inserted or is changing it.
 ///
 /// # Safety
@@ -111,11 +111,11 @@ pub unsafe fn conflicting_row(
     info: *mut pg_sys::ResultRelInfo,
     slot: *mut pg_sys::TupleTableSlot,
     estate: *mut pg_sys::EState,
+    indexes: *mut pg_sys::List,
 ) -> Option<pg_sys::ItemPointerData> {
     let mut found = pg_sys::ItemPointerData::default();
     // SAFETY: the caller's promise; no row is to be passed over.
     let free = unsafe {
-        let indexes = (*info).ri_onConflictArbiterIndexes;
         let mut none = pg_sys::ItemPointerData::default();
         let (found, none) = (&raw mut found, &raw mut none);
         pg_sys::ExecCheckIndexConstraints(info, slot, estate, found, none, indexes)

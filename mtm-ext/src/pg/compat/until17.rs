@@ -90,7 +90,7 @@ pub unsafe fn primary_key_index(table: pg_sys::Relation) -> pg_sys::Oid {
     unsafe { pg_sys::RelationGetPrimaryKeyIndex(table) }
 }
 
-/// A row that a new one meets in the indexes of its ON CONFLICT, after the end of a transaction that has just
+/// A row that a new one meets in these unique indexes, or in any, after the end of a transaction that has just
 /// inserted or is changing it.
 ///
 /// # Safety
@@ -99,13 +99,12 @@ pub unsafe fn conflicting_row(
     info: *mut pg_sys::ResultRelInfo,
     slot: *mut pg_sys::TupleTableSlot,
     estate: *mut pg_sys::EState,
+    indexes: *mut pg_sys::List,
 ) -> Option<pg_sys::ItemPointerData> {
     let mut found = pg_sys::ItemPointerData::default();
     // SAFETY: the caller's promise.
-    let free = unsafe {
-        let indexes = (*info).ri_onConflictArbiterIndexes;
-        pg_sys::ExecCheckIndexConstraints(info, slot, estate, &raw mut found, indexes)
-    };
+    let free =
+        unsafe { pg_sys::ExecCheckIndexConstraints(info, slot, estate, &raw mut found, indexes) };
     (!free).then_some(found)
 }
 

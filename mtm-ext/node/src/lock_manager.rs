@@ -99,7 +99,7 @@ impl Strength {
 /// What a row is locked for. Each includes those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Purpose {
-    /// To see whether it stays, as a unique index does: that waits only for who changes it, and keeps nobody waiting.
+    /// To see whether it stays, as a unique index does: that waits only for who changes it, and then keeps nobody waiting.
     Check = 0,
     /// To keep it as it is.
     Hold = 1,
@@ -145,7 +145,11 @@ impl Request {
     /// Whether another request waits for this one. Not if it keeps this one waiting in any case.
     fn comes_before(&self, other: &Self) -> bool {
         self.ticket < other.ticket
-            && self.purpose.min(other.purpose) > Purpose::Check
+            && match self.purpose {
+                // Or it would never get its turn at a row that is changed all the time.
+                Purpose::Check => other.purpose == Purpose::Change,
+                _ => other.purpose > Purpose::Check,
+            }
             && self.row == other.row
             && self.strength.excludes(other.strength)
             && !other.has.is_some_and(|has| has.excludes(self.strength))

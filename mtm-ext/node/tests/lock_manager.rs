@@ -594,6 +594,18 @@ fn a_check_waits_only_for_who_changes_its_row() {
 }
 
 #[test]
+fn a_check_gets_its_turn_at_a_busy_row() {
+    let mut world = World::new(1, 2, 1, false);
+    let (row, alive, now) = (Row { table: 7, key: 1 }, world.alive, Instant(world.now));
+    assert!(world.updates(0, 0, 1).is_some());
+    let check = world.manager(1).want(0, row, (Strength::Share, Purpose::Check), alive, now);
+    assert!(!world.gets(1, 0, check));
+    assert_eq!(world.updates(0, 1, 1), None, "the next update has passed it");
+    world.release(0, 0);
+    assert!(world.gets(1, 0, check));
+}
+
+#[test]
 fn foreign_keys_cost_no_messages_also_beside_one_node_that_updates() {
     let mut world = World::new(1, 3, 1, false);
     world.now = 10_000_000;

@@ -110,7 +110,13 @@ impl Wait {
                 (self.request, self.ask) = (request, proc::now());
             }
             let is_taken = match standing {
-                Standing::Has => return Got::Asked,
+                Standing::Has => {
+                    if self.request.purpose == Purpose::Check {
+                        // Answers who has stood behind it.
+                        release(u32::MAX);
+                    }
+                    return Got::Asked;
+                }
                 Standing::Deadlock => report::deadlock(),
                 Standing::Waits(missing, busy) => {
                     if !busy.is_empty() && self.policy == Policy::Ask {

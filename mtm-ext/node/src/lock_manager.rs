@@ -388,17 +388,23 @@ impl LockManager<'_> {
         Ticket { clock: self.shared.clock, node: self.me, place: at as u32 }
     }
 
-    /// The rows of a table that the process at `at` has or wants; `None` if they are too many to look at.
-    fn rows_used(&self, at: usize, table: u64) -> Option<impl Iterator<Item = (Row, Strength)>> {
+    /// The rows of a table that the process at `at` has or wants, and how it may have others that are too many to look at.
+    fn rows_used(
+        &self,
+        at: usize,
+        table: u64,
+    ) -> (impl Iterator<Item = (Row, Strength)>, Option<Strength>) {
         let wanted = self.request(at).filter(|request| request.row.table == table);
-        let held = self.locks_in(at, table)?.map(|lock| (lock.row, lock.strength));
-        Some(held.chain(wanted.map(|request| (request.row, request.strength))))
+        let (held, unlisted) = self.locks_in(at, table);
+        let held = held.map(|lock| (lock.row, lock.strength));
+        (held.chain(wanted.map(|request| (request.row, request.strength))), unlisted)
     }
 
     /// The strongest way in which the process at `at` has, wants or has borrowed rows of this table.
     fn uses(&self, at: usize, table: u64) -> Option<Strength> {
-        let Some(used) = self.rows_used(at, table) else { return Some(Strength::Update) };
-        used.map(|(_, strength)| strength).chain(self.places[at].loans.strength(table)).max()
+        let (used, unlisted) = self.rows_used(at, table);
+        let borrowed = self.places[at].loans.strength(table);
+        used.map(|(_, strength)| strength).max().max(unlisted).max(borrowed)
     }
 
     /// The strongest way in which another node can lock rows of a table without meeting anybody here.
@@ -471,12 +477,12 @@ impl LockManager<'_> {
         let table = self.shared.table(row.table);
         table.used[strength as usize] = now;
         let missing = others.difference(table.free[strength as usize]).without(self.me);
-        self.places[at].loans.count_row();
         let loans = &self.places[at].loans;
         let asks = !missing.difference(loans.lenders(row, strength)).is_empty();
         if !self.has_room(at, 1) || asks && !loans.may_ask(1) {
             return Wish::TooMany;
         }
+        self.places[at].loans.count_row();
         if !asks {
             self.take(at, row, strength, purpose);
             return Wish::Has;
@@ -517,14 +523,17 @@ impl LockManager<'_> {
 
     /// The transaction of this process has ended. `answer` sends what others have waited for.
     pub fn end(&mut self, at: usize, answer: impl FnMut(NodeId, LockMessage)) {
-        self.places[at].loans = Loans::NONE;
         self.release(at, 0, answer);
+        self.places[at].loans.end();
     }
 
     /// A part of the transaction of this process was rolled back before which it had
     /// `keeps` locks. It waits for nothing. `answer` sends what others have waited for.
     pub fn release(&mut self, at: usize, keeps: u32, answer: impl FnMut(NodeId, LockMessage)) {
-        self.give_back(at, keeps);
+        if keeps < self.count(at) {
+            self.places[at].loans.refund();
+            self.give_back(at, keeps);
+        }
         let place = &mut self.places[at];
         place.wanted = None;
         place.is_optimistic &= keeps > 0;
@@ -616,7 +625,7 @@ impl LockManager<'_> {
         let (ticket, name) = (request.ticket, request.row.table);
         let table = self.spare(name, now);
         if request.is_batch && table < Some(request.strength) {
-            return LockMessage::Lent { ticket, except: self.not_to_lend(request) };
+            return LockMessage::Lent { ticket, except: self.lend(request) };
         }
         if let Some(strength) = table {
             self.shared.table(name).taken_by(ticket.node, strength);
@@ -680,7 +689,7 @@ impl LockManager<'_> {
         }
         let LockMessage::Granted { table, stripes, .. } = *answer else {
             if wanted.busy.is_empty() {
-                place.loans.count_conflict();
+                place.loans.refund();
                 self.shared.table(name).stripes.conflict();
             }
             return wanted.busy.insert(from).then_some(at);

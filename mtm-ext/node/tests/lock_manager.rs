@@ -485,7 +485,48 @@ fn many_rows_cost_few_requests_beside_small_transactions() {
     assert!(world.updates(1, 1, 5_001).is_some() && world.updates(1, 1, 5_000).is_none());
 }
 
-/// Each takes the other's loan away.
+/// These ask for batches, too.
+#[test]
+fn medium_transactions_take_no_loan_from_a_large_one() {
+    let (mut world, mut asked) = (World::new(1, 2, 1, false), 0);
+    for key in 1..=10_000 {
+        let at = key as usize / 20 % PLACES;
+        if key % 20 == 0 {
+            world.release(1, at);
+        }
+        assert!(world.updates(1, at, 1_000_000 + key).is_some());
+        let wish = world.updates(0, 0, key);
+        assert!(matches!(wish, Some(Wish::Has | Wish::Asks(..))), "row {key}: {wish:?}");
+        asked += u32::from(wish != Some(Wish::Has));
+    }
+    assert!(asked < 600, "asked {asked} times");
+}
+
+/// As SKIP LOCKED does with rows that others of its node have.
+#[test]
+fn requests_for_rows_that_are_not_kept_are_not_used_up() {
+    let mut world = World::new(1, 2, 1, false);
+    assert!((1..2_000).all(|key| world.updates(1, 0, key).is_some()));
+    for key in 2_000..6_000 {
+        assert!(matches!(world.updates(0, 0, key), Some(Wish::Asks(..))), "row {key}");
+        world.manager(0).release(0, 0, |_, _| {});
+    }
+}
+
+#[test]
+fn many_foreign_keys_of_two_nodes_cost_no_messages() {
+    let mut world = World::new(1, 2, 1, false);
+    world.now = 10_000_000;
+    let mut asked = 0;
+    for (node, key) in (0..2).flat_map(|node| (1..3_000).map(move |key| (node, key))) {
+        let wish = world.want(node, 0, Row { table: 7, key }, Strength::KeyShare);
+        assert!(world.gets(node, 0, wish));
+        asked += u32::from(wish != Wish::Has);
+    }
+    assert_eq!(asked, 2);
+}
+
+/// Neither lends anything to the other.
 #[test]
 fn large_transactions_of_two_nodes_do_not_ask_for_ever() {
     let mut world = World::new(1, 2, 1, false);

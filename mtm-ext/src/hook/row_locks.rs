@@ -34,19 +34,16 @@ fn most() -> u32 {
 /// Locks a row on all nodes. An ERROR if that cannot be, as the server's own.
 pub fn lock(row: Row, (strength, purpose): (Strength, Purpose), policy: Policy) -> Got {
     let (me, peers) = (proc::my_procno() as usize, shmem::header().peers_set());
-    if policy == Policy::Unasked
-        && shmem::row_locks(|locks| locks.must_ask(me, row, strength, peers))
-    {
-        return Got::Busy;
-    }
-    LOCKS.set(true);
-    let (wish, is_optimistic) = shmem::row_locks(|locks| match (policy, strength) {
-        _ if locks.count(me) >= most() => (Wish::TooMany, false),
+    let wish = shmem::row_locks(|locks| match (policy, strength) {
+        _ if locks.count(me) >= most() => Some((Wish::TooMany, false)),
+        (Policy::Unasked, _) if locks.must_ask(me, row, strength, peers) => None,
         (Policy::Optimistic, Strength::NoKeyUpdate) => {
-            (locks.want_optimistically(me, row, peers, proc::now()), locks.is_optimistic(me))
+            Some((locks.want_optimistically(me, row, peers, proc::now()), locks.is_optimistic(me)))
         }
-        _ => (locks.want(me, row, (strength, purpose), peers, proc::now()), false),
+        _ => Some((locks.want(me, row, (strength, purpose), peers, proc::now()), false)),
     });
+    let Some((wish, is_optimistic)) = wish else { return Got::Busy };
+    LOCKS.set(true);
     if is_optimistic {
         statement_retry::relies_on_it();
     }

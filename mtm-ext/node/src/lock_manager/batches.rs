@@ -14,9 +14,11 @@ const MOST_REQUESTS: u32 = 1024;
 /// and one more for so many rows that it has wanted.
 const ROWS_PER_REQUEST: u32 = 16;
 /// Of so many tables it has loans at a time.
-const LOANS: usize = 4;
+const LOANS: usize = 16;
+/// One that has wanted more rows gives no loan up for another transaction.
+const MANY_ROWS: u32 = 128;
 
-/// A set of a table's rows. It has others beside those that were put in.
+/// A set of a table's rows, as a Bloom filter: it has others beside those that were put in.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Rows([u64; 16]);
 
@@ -25,20 +27,18 @@ impl Rows {
     pub const NONE: Self = Self([0; 16]);
     const ALL: Self = Self([u64::MAX; 16]);
 
-    const fn bit(row: Row) -> (usize, u64) {
-        let number = row.key.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 54;
-        (number as usize / 64, 1 << (number % 64))
+    fn bits(row: Row) -> [(usize, u64); 3] {
+        let hash = (row.key ^ row.key >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        [54, 44, 34].map(|shift| ((hash >> shift) as usize / 64 % 16, 1 << ((hash >> shift) % 64)))
     }
 
     /// Puts a row in.
-    pub const fn insert(&mut self, row: Row) {
-        let (word, bit) = Self::bit(row);
-        self.0[word] |= bit;
+    pub fn insert(&mut self, row: Row) {
+        Self::bits(row).into_iter().for_each(|(word, bit)| self.0[word] |= bit);
     }
 
-    const fn contains(&self, row: Row) -> bool {
-        let (word, bit) = Self::bit(row);
-        self.0[word] & bit != 0
+    fn contains(&self, row: Row) -> bool {
+        Self::bits(row).into_iter().all(|(word, bit)| self.0[word] & bit != 0)
     }
 
     pub(super) fn encode(&self, w: &mut Writer<'_>) {
@@ -72,7 +72,7 @@ struct Loan {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Loans {
     requests: u32,
-    /// The rows that it has wanted. One that somebody had counts for enough to pay for its request.
+    /// The rows that it has wanted. One that it may have skipped counts for enough to pay for its request.
     rows: u32,
     /// The newest one first.
     all: [Option<Loan>; LOANS],
@@ -112,8 +112,8 @@ impl Loans {
         self.rows = self.rows.saturating_add(1);
     }
 
-    /// Another node has the row that it has asked for. SKIP LOCKED may come to any number of these.
-    pub(super) const fn count_conflict(&mut self) {
+    /// Another node has the row that it has asked for, or it does not keep it. SKIP LOCKED may come to any number of these.
+    pub(super) const fn refund(&mut self) {
         self.rows = self.rows.saturating_add(2 * ROWS_PER_REQUEST);
     }
 
@@ -140,28 +140,45 @@ impl Loans {
         }
     }
 
+    /// The loan that does not go with another node's request.
+    fn against(&mut self, request: &Request) -> Option<&mut Loan> {
+        self.of_mut(request.row.table).filter(|loan| loan.strength.excludes(request.strength))
+    }
+
     /// Another node asks for a row.
     pub(super) fn asked(&mut self, request: &Request) {
-        let loan = self.of_mut(request.row.table);
-        let Some(loan) = loan.filter(|loan| loan.strength.excludes(request.strength)) else {
-            return;
-        };
-        loan.except.insert(request.row);
-        if request.is_batch {
-            loan.lenders.remove(request.ticket.node);
-            loan.borrowers.insert(request.ticket.node);
+        if let Some(loan) = self.against(request) {
+            loan.except.insert(request.row);
         }
+    }
+
+    /// The transaction has ended.
+    pub(super) const fn end(&mut self) {
+        if self.requests > SINGLE_REQUESTS {
+            self.all = [None; LOANS];
+        }
+        (self.requests, self.rows) = (0, 0);
     }
 }
 
 impl LockManager<'_> {
-    /// The rows that this node cannot lend for a request.
-    pub(super) fn not_to_lend(&self, request: &Request) -> Rows {
+    /// Lends a table for a request. Returns the rows that this node keeps.
+    pub(super) fn lend(&mut self, request: &Request) -> Rows {
+        let excludes = |strength: Strength| strength.excludes(request.strength);
         let mut except = Rows::NONE;
         for at in 0..self.places.len() {
-            let Some(used) = self.rows_used(at, request.row.table) else { return Rows::ALL };
-            used.filter(|(_, strength)| strength.excludes(request.strength))
+            let loans = &mut self.places[at].loans;
+            let needs_it = loans.rows > MANY_ROWS && loans.against(request).is_some();
+            let (used, unlisted) = self.rows_used(at, request.row.table);
+            if needs_it || unlisted.is_some_and(excludes) {
+                return Rows::ALL;
+            }
+            used.filter(|(_, strength)| excludes(*strength))
                 .for_each(|(row, _)| except.insert(row));
+        }
+        for loan in self.places.iter_mut().filter_map(|place| place.loans.against(request)) {
+            loan.lenders.remove(request.ticket.node);
+            loan.borrowers.insert(request.ticket.node);
         }
         except
     }

@@ -49,12 +49,12 @@ impl Lock {
 pub(super) struct Held {
     pub(super) count: u32,
     newest: u32,
-    /// A bit for each table in which it may have some.
-    tables: u64,
+    /// For each strength, a bit for each table in which it may have some.
+    tables: [u64; 4],
 }
 
 impl Held {
-    pub(super) const NONE: Self = Self { count: 0, newest: END, tables: 0 };
+    pub(super) const NONE: Self = Self { count: 0, newest: END, tables: [0; 4] };
 }
 
 /// What is known of the pool.
@@ -93,12 +93,19 @@ impl LockManager<'_> {
         self.list(self.places[at].held.newest, |lock| lock.older)
     }
 
-    /// Those in one table; `None` if it has too many to look at.
-    pub(super) fn locks_in(&self, at: usize, table: u64) -> Option<impl Iterator<Item = &Lock>> {
-        let held = self.places[at].held;
-        let count = if held.tables & bit(table) == 0 { 0 } else { held.count };
+    /// Those in one table. If it has too many to look at: none, and how strong they may be.
+    pub(super) fn locks_in(
+        &self,
+        at: usize,
+        table: u64,
+    ) -> (impl Iterator<Item = &Lock>, Option<Strength>) {
+        let held = &self.places[at].held;
+        let strongest =
+            Strength::ALL.into_iter().rfind(|how| held.tables[*how as usize] & bit(table) != 0);
+        let is_listed = held.count <= MOST_LOOKED_AT;
+        let count = if is_listed && strongest.is_some() { held.count } else { 0 };
         let locks = self.locks_of(at).take(count as usize);
-        (count <= MOST_LOOKED_AT).then(|| locks.filter(move |lock| lock.row.table == table))
+        (locks.filter(move |lock| lock.row.table == table), strongest.filter(|_| !is_listed))
     }
 
     /// The locks of all processes on one row.
@@ -133,7 +140,7 @@ impl LockManager<'_> {
             Lock { row, strength, purpose, place: at as u32, older, next };
         pool.shared += u32::from(held.count as usize >= RESERVED);
         held.count += 1;
-        held.tables |= bit(row.table);
+        held.tables[strength as usize] |= bit(row.table);
     }
 
     /// Takes its newest locks back, until it `keeps` so many.

@@ -109,9 +109,10 @@ impl LockManager<'_> {
         let mut open = u64::MAX;
         for (at, place) in self.places.iter().enumerate() {
             let table = request.row.table;
-            let has_borrowed =
-                place.loans.strength(table).is_some_and(|how| how.excludes(STRENGTH));
-            let Some(used) = self.rows_used(at, table).filter(|_| !has_borrowed) else { return 0 };
+            let (used, unlisted) = self.rows_used(at, table);
+            if unlisted.max(place.loans.strength(table)).is_some_and(|how| how.excludes(STRENGTH)) {
+                return 0;
+            }
             // Such a transaction has this one row, unless something unforeseen has happened.
             let is_optimistic =
                 place.is_optimistic && place.held.count == 1 && place.wanted.is_none();

@@ -457,7 +457,11 @@ fn in_use(others: &[pg_sys::Oid]) -> Vec<pg_sys::Oid> {
             .filter(move |role| unsafe { pg_sys::is_member_of_role_nosuper(user, *role) })
     };
     let used: BTreeSet<u32> = users.iter().flat_map(roles_of).map(pg_sys::Oid::to_u32).collect();
-    users.extend(used.into_iter().map(pg_sys::Oid::from));
+    // Who becomes that one does so through the owner of the database: if he is trusted, so are they.
+    let is_trusted = |role: &u32| {
+        *role == pg_sys::ROLE_PG_DATABASE_OWNER && !others.contains(&rights::owner_of_database())
+    };
+    users.extend(used.into_iter().filter(|role| !is_trusted(role)).map(pg_sys::Oid::from));
     users
 }
 

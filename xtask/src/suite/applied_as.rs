@@ -210,6 +210,15 @@ fn functions_of_predefined_roles(a: &Arena) -> Result<()> {
         own.run(1, "DELETE FROM t; SET ROLE ap_alice; INSERT INTO t VALUES (1)")?;
         ensure!(said.since(&own)?.is_empty(), "her function was called");
     }
+    // Who can become the owner of the database is no third role in its schema.
+    own.run(
+        1,
+        "DROP OWNED BY ap_admin CASCADE; DROP FUNCTION ap_says, ap_fires; REVOKE CREATE ON SCHEMA public FROM ap_alice, ap_bob;
+         ALTER DATABASE mtm OWNER TO ap_bob; GRANT ap_bob TO ap_alice; SET ROLE ap_bob; CREATE TABLE public.factor AS SELECT 2 AS n;
+         CREATE FUNCTION times(i int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN i * n FROM factor; END';
+         CREATE TABLE u(id int PRIMARY KEY); CREATE INDEX ON u (times(id))",
+    )?;
+    own.run(1, "SET ROLE ap_bob; INSERT INTO u VALUES (1)")?;
     own.cluster.destroy()
 }
 

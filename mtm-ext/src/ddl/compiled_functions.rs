@@ -37,8 +37,8 @@ thread_local! {
     static COMPILED: RefCell<HashMap<Oid, Vec<Compiled>>> = RefCell::new(HashMap::new());
     /// Those of the calls that are under way. When one ends, the server may have another user than when it began.
     static CALLERS: RefCell<Vec<Option<Caller>>> = const { RefCell::new(Vec::new()) };
-    /// For each of them, whether its caller reads past policies that are forced on owners.
-    static UNFORCED: RefCell<Vec<bool>> = const { RefCell::new(Vec::new()) };
+    /// For each of them the function, and whether its caller reads past policies that are forced on owners.
+    static CALLS: RefCell<Vec<(Oid, bool)>> = const { RefCell::new(Vec::new()) };
     /// A transaction, and for whom each place has called a function in SQL last in it.
     static PLANNED: RefCell<(u32, HashMap<usize, Option<Caller>>)> = RefCell::default();
     /// The address of PL/pgSQL's handler.
@@ -81,6 +81,17 @@ pub(super) fn is_watched(function: Oid) -> bool {
 /// Whether a function runs that was called for somebody else than the session's own user.
 pub(super) fn is_within_call() -> bool {
     CALLERS.with_borrow(|callers| callers.iter().any(Option::is_some))
+}
+
+/// The owners of the SECURITY DEFINER functions that are running, in a process that calls functions for others.
+pub(super) fn definers() -> Vec<Oid> {
+    let definer = |(function, _): (Oid, bool)| {
+        let (class, column) = (pg_sys::ProcedureRelationId, |number: u32| move |_| number as i16);
+        let read = |number| describe::read(class, function, column(number), pg_sys::Datum::value);
+        let owner = read(pg_sys::Anum_pg_proc_proowner)?;
+        (read(pg_sys::Anum_pg_proc_prosecdef)? != 0).then(|| Oid::from(owner as u32))
+    };
+    CALLS.with_borrow(Clone::clone).into_iter().filter_map(definer).collect()
 }
 
 impl Caller {
@@ -151,7 +162,7 @@ unsafe extern "C-unwind" fn call_begins(function: *mut pg_sys::FmgrInfo) {
     CALLERS.with_borrow_mut(|callers| callers.push(caller));
     // Our queries see all rows of a table. A user's function would also see all behind other owners' views.
     let is_unforced = caller.is_some() && rights::force_policies(true);
-    UNFORCED.with_borrow_mut(|all| all.push(is_unforced));
+    CALLS.with_borrow_mut(|all| all.push((function.fn_oid, is_unforced)));
 }
 
 fn compile_anew(function: &mut pg_sys::FmgrInfo, caller: Option<Caller>) {
@@ -170,7 +181,7 @@ fn compile_anew(function: &mut pg_sys::FmgrInfo, caller: Option<Caller>) {
 unsafe extern "C-unwind" fn call_ends(function: *mut pg_sys::FmgrInfo) {
     // SAFETY: the server's argument.
     let function = unsafe { &*function };
-    if UNFORCED.with_borrow_mut(Vec::pop) == Some(true) {
+    if CALLS.with_borrow_mut(Vec::pop).is_some_and(|(_, is_unforced)| is_unforced) {
         rights::force_policies(false);
     }
     // Without one it has begun before this process was shared.

@@ -40,17 +40,19 @@ fn may_leave_out() -> bool {
     if watched::refuses() {
         return false;
     }
-    let user = User::current();
     if xact::is_autovacuum() {
         // It acts as the table's owner without this mark, which SECURITY DEFINER sets.
-        return user.security_context() & pg_sys::SECURITY_LOCAL_USERID_CHANGE == 0;
+        return User::current().security_context() & pg_sys::SECURITY_LOCAL_USERID_CHANGE == 0;
     }
-    // SAFETY: a look-up inside a transaction.
-    let has_these_rights = |role| unsafe { pg_sys::has_privs_of_role(role, user.role()) };
-    match [rights::acting_for(), crate::rows::shared_caches::owner()] {
-        [None, None] => has_these_rights(rights::outer_role()),
-        callers => user == User::nobody() || callers.into_iter().flatten().any(has_these_rights),
-    }
+    // In a schema change there is neither: whose table it is, is not known.
+    let callers = [rights::acting_for(), crate::rows::shared_caches::owner()];
+    super::compiled_functions::definers().into_iter().all(|definer| {
+        // SAFETY: a look-up inside a transaction.
+        callers
+            .into_iter()
+            .flatten()
+            .any(|role| unsafe { pg_sys::has_privs_of_role(role, definer) })
+    })
 }
 
 /// A table whose rows a query changes and must not: above all one that all nodes have.
@@ -137,6 +139,9 @@ pub(super) unsafe fn skips_statement(
         // SAFETY: the caller's promise.
         let does = classify::scope(unsafe { classify::command_tag((*pstmt).utilityStmt) });
         if matches!(does, classify::Scope::Everywhere) {
+            if !may_leave_out() {
+                refuse("definitions");
+            }
             return true;
         }
     }

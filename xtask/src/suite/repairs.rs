@@ -34,6 +34,7 @@ checks!("repairs":
     no_schema_is_lent_to_his_functions,
     no_schema_is_lent_to_his_queries,
     a_lent_schema_stays_its_owners,
+    no_definers_statement_is_left_out,
     his_functions_make_no_table,
 );
 
@@ -611,4 +612,16 @@ fn a_lent_schema_stays_its_owners(a: &Arena) -> Result<()> {
          ALTER TABLE rep_a.t OWNER TO rep_bob; REVOKE ALL ON SCHEMA rep_a FROM rep_bob";
     mends_rows(a, made, "DELETE FROM rep_a.t", "rep_a.t")?;
     a.run(1, "DROP ROLE IF EXISTS mended_member").map(drop)
+}
+
+/// It may rely on the statement to fail.
+fn no_definers_statement_is_left_out(a: &Arena) -> Result<()> {
+    let made = "CREATE TABLE rep_a.claimed(); CREATE FUNCTION rep_a.claim() RETURNS void SECURITY DEFINER LANGUAGE plpgsql AS
+           'BEGIN CREATE TABLE rep_a.claimed(); END';
+         CREATE FUNCTION rep_a.ok() RETURNS bool LANGUAGE plpgsql AS
+           'BEGIN PERFORM rep_a.claim(); RETURN false; EXCEPTION WHEN duplicate_table OR feature_not_supported THEN RETURN true; END';
+         GRANT USAGE ON SCHEMA rep_a TO rep_bob;
+         CREATE TABLE rep_a.t(id int PRIMARY KEY CHECK (rep_a.ok())); INSERT INTO rep_a.t VALUES (1);
+         ALTER TABLE rep_a.t OWNER TO rep_bob";
+    mends_rows(a, made, "DELETE FROM rep_a.t", "rep_a.t")
 }

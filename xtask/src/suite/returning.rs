@@ -19,6 +19,7 @@ checks!("returning":
     bounds_within_create_schema,
     another_compression,
     indexes_of_others_stay_in_use,
+    no_definers_write_is_left_out,
 );
 
 /// Node 3 misses `work`, and is started again.
@@ -176,4 +177,28 @@ fn indexes_of_others_stay_in_use(a: &Arena) -> Result<()> {
         a.expect("SELECT indisvalid FROM pg_index WHERE indrelid = 'ret_child'::regclass", "t");
     a.run(1, "DROP TABLE ret_child, ret_parent.p")?;
     is_valid
+}
+
+/// Whoever has given the statement: the function is the table owner's.
+fn no_definers_write_is_left_out(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    owner(a, "ret_bank")?.run(
+        "GRANT USAGE ON SCHEMA ret_bank TO PUBLIC; CREATE TABLE used(token int PRIMARY KEY); INSERT INTO used VALUES (1);
+         CREATE FUNCTION redeem() RETURNS void SECURITY DEFINER SET search_path = ret_bank LANGUAGE plpgsql AS
+           $$ BEGIN INSERT INTO used VALUES (1); RAISE LOG 'ret_bank pays'; END $$",
+    )?;
+    owner(a, "ret_client")?.run(
+        "CREATE TABLE t(id int PRIMARY KEY); INSERT INTO t VALUES (1);
+         CREATE FUNCTION f(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN RAISE LOG 'ret_client asks';
+           BEGIN PERFORM ret_bank.redeem(); EXCEPTION WHEN OTHERS THEN NULL; END; RETURN n; END $$",
+    )?;
+    let three = a.cluster.node(3)?;
+    let from = std::fs::metadata(&three.log)?.len();
+    missed(a, || a.run(1, "CREATE INDEX ON ret_client.t (ret_client.f(id))").map(drop))?;
+    comes_back(a)?;
+    ensure!(said_since(three, from, "LOG:  ret_client asks")? > 0, "it was not called");
+    ensure!(said_since(three, from, "LOG:  ret_bank pays")? == 0, "the token was used twice");
+    a.run(1, "DROP OWNED BY ret_client, ret_bank").map(drop)
 }

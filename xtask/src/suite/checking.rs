@@ -305,6 +305,12 @@ fn rights_are_the_callers(a: &Arena) -> Result<()> {
     let refused = auditor.refused("SELECT mtm.check_query('SELECT 1')")?;
     ensure!(refused.state == "42501", "{refused}");
     a.run(1, "GRANT EXECUTE ON FUNCTION mtm.check_query(text) TO chk_auditor")?;
+    // Or it would lead into a database to which its caller may not connect.
+    let elsewhere = server.connect_as("postgres", "elsewhere")?;
+    let refused = elsewhere
+        .refused("BEGIN; CREATE EXTENSION multimaster; SELECT mtm.check_query('SELECT 1')");
+    elsewhere.run("ROLLBACK")?;
+    ensure!(refused.as_ref().is_ok_and(|error| error.state == "55000"), "{refused:?}");
     auditor.run(
         "SET search_path = chk_own; SET TimeZone = 'Asia/Tokyo'; \
         CREATE FUNCTION chk_own.escape(how text) RETURNS text LANGUAGE plpgsql AS \

@@ -26,6 +26,15 @@ pub fn take() -> Sessions {
 /// The same; tries for so many microseconds.
 pub fn take_within(patience_us: u64) -> Sessions {
     require_preload();
+    // Its sessions are in the replicated database, to which the caller may have no right to connect.
+    if shmem::header().me().is_some() && !crate::pg::session::is_in_cluster() {
+        report::error(
+            pgrx::PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
+            "this is not the replicated database",
+            "",
+            "Connect to the one in which mtm.init_cluster() was called.",
+        );
+    }
     let sessions = taken(Sessions(Vec::new()), patience_us);
     for node in shmem::header().configured_nodes().difference(sessions.nodes()) {
         report::notice(format!("node {node} is not online and is left out"));

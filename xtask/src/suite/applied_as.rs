@@ -207,8 +207,9 @@ fn functions_of_predefined_roles(a: &Arena) -> Result<()> {
         ["SELECT", "REVOKE pg_monitor FROM ap_alice; ALTER SCHEMA ap_admin OWNER TO ap_admin"]
     {
         own.run(1, before)?;
-        own.run(1, "DELETE FROM t; SET ROLE ap_alice; INSERT INTO t VALUES (1)")?;
+        let outcome = own.on(1)?.run("SET ROLE ap_alice; INSERT INTO t VALUES (1)");
         ensure!(said.since(&own)?.is_empty(), "her function was called");
+        ensure!(outcome.as_ref().is_err_and(|error| error.state == "42501"), "{outcome:?}");
     }
     // Who can become the owner of the database is no third role in its schema.
     own.run(

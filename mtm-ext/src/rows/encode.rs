@@ -362,7 +362,10 @@ fn unless_unwritable(
 ) -> Result<Encoded, Unshippable> {
     PgTryBuilder::new(AssertUnwindSafe(encode))
         .catch_others(|error| {
-            let CaughtError::PostgresError(report) = &error else { error.rethrow() };
+            let (CaughtError::PostgresError(report) | CaughtError::ErrorReport(report)) = &error
+            else {
+                error.rethrow()
+            };
             let state = bgworker::unpack(report.sql_error_code());
             let is_too_large = state.starts_with(b"54")
                 || report.message().starts_with("invalid memory alloc request size");
@@ -468,9 +471,17 @@ unsafe fn put_value(to: &mut TupleWriter<'_>, column: &mut SendColumn, row: &Def
             How::Fixed(2) => to.binary(&(datum.value() as u16).to_be_bytes()),
             How::Fixed(4) => to.binary(&(datum.value() as u32).to_be_bytes()),
             How::Fixed(_) => to.binary(&(datum.value() as u64).to_be_bytes()),
-            How::Bytes => {
+            how @ (How::Bytes | How::Tree) => {
                 let plain = pg_sys::pg_detoast_datum_packed(datum.cast_mut_ptr());
-                to.binary(varlena::varlena_to_byte_slice(plain));
+                let bytes = varlena::varlena_to_byte_slice(plain);
+                if matches!(how, How::Tree) && super::types::has_users_constant(bytes) {
+                    bgworker::raise(
+                        "0A000",
+                        "a pg_node_tree has a constant of a user's type",
+                        "cast it to text",
+                    );
+                }
+                to.binary(bytes);
             }
             How::Send(function) => {
                 composite::know(column.of);

@@ -15,6 +15,8 @@ use super::types::{self, Shape, TypeName};
 pub(super) enum How {
     Fixed(u8),
     Bytes,
+    /// The same for an expression of the catalogs, in an ordinary role's table.
+    Tree,
     /// The type's send function.
     Send(pg_sys::FmgrInfo),
     /// The type's output function.
@@ -135,7 +137,15 @@ impl SendPlan {
                 if att.attisdropped || compat::is_virtual(att) || computed {
                     continue;
                 }
-                let how = how(att.atttypid, settings.binary, self.context, stamp);
+                let how = match how(att.atttypid, settings.binary, self.context, stamp) {
+                    How::Bytes
+                        if pg_sys::getBaseType(att.atttypid) == pg_sys::PG_NODE_TREEOID
+                            && !pg_sys::superuser_arg(class.relowner) =>
+                    {
+                        How::Tree
+                    }
+                    how => how,
+                };
                 let (by_value, len, of) = (att.attbyval, att.attlen, att.atttypid);
                 self.columns.push(SendColumn { at, key, by_value, len, of, how });
                 let name = CStr::from_ptr(att.attname.data.as_ptr()).to_bytes();

@@ -3,9 +3,9 @@
 
 use super::arena::Arena;
 use super::checks;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
-checks!("catalogs": tables_from_catalogs, views_of_catalogs, every_kind_of_column);
+checks!("catalogs": tables_from_catalogs, views_of_catalogs, every_kind_of_column, expressions_with_users_types);
 
 const CATALOGS: [&str; 14] = [
     "pg_class",
@@ -66,4 +66,26 @@ fn every_kind_of_column(a: &Arena) -> Result<()> {
     a.same("SELECT string_agg(attname || ' ' || format_type(atttypid, atttypmod) || ' ' || coalesce(attcollation::regcollation::text, '-'), ', ' ORDER BY attnum) FROM pg_attribute WHERE attrelid IN ('k_cols'::regclass, 'k_named'::regclass) AND attnum > 0")?;
     a.run(3, "DROP TABLE k_cols, k_none, k_named; DROP DOMAIN k_dom; DROP COLLATION k_coll")?;
     Ok(())
+}
+
+/// Another node would take such a constant for one of the type that has this number there, and perhaps for an address.
+fn expressions_with_users_types(a: &Arena) -> Result<()> {
+    let session = a.on(1)?;
+    session.run(
+        "CREATE ROLE k_user; CREATE SCHEMA k_user AUTHORIZATION k_user; SET ROLE k_user; SET search_path = k_user;
+         CREATE TYPE e AS ENUM ('a'); CREATE TABLE t(plain int DEFAULT 1, own e DEFAULT 'a');
+         CREATE DOMAIN d AS pg_node_tree; CREATE TABLE trees(tree pg_node_tree, within d)",
+    )?;
+    for column in ["tree", "within"] {
+        let copy = |number: u32| {
+            format!(
+                "INSERT INTO trees({column}) SELECT adbin FROM pg_attrdef WHERE adrelid = 't'::regclass AND adnum = {number}"
+            )
+        };
+        session.run(&copy(1))?;
+        let refused = session.refused(&copy(2))?;
+        ensure!(refused.to_string().contains("pg_node_tree"), "{refused}");
+    }
+    a.expect("SELECT count(*) FROM k_user.trees", "2")?;
+    a.run(1, "DROP OWNED BY k_user; DROP ROLE k_user").map(drop)
 }

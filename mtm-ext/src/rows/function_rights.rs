@@ -477,6 +477,7 @@ fn register() {
         Cache::PROCOID,
         Cache::OPEROID,
         Cache::TYPEOID,
+        Cache::RELNAMENSP,
         Cache::COLLOID,
         Cache::TSCONFIGOID,
         Cache::TSDICTOID,

@@ -8,7 +8,7 @@ use crate::pg::parse::bytes;
 use pgrx::pg_sys::{self, Oid};
 use std::collections::HashMap;
 
-/// Of types, which relations have too, functions, operators, collations, and configurations and dictionaries of text search.
+/// Of types, which relations but sequences have too, functions, operators, collations, and configurations and dictionaries of text search.
 const CATALOGS: [u32; 6] = [1247, 1255, 2617, 3456, 3602, 3600];
 
 /// The first columns of these.
@@ -35,7 +35,15 @@ impl Namesake {
 
     fn may_stand_for(self, other: Self) -> bool {
         self.owner != other.owner
-            && (self.class == other.class || self.can_be_called() && other.can_be_called())
+            && (self.class == other.class
+                || self.can_be_called() && other.can_be_called()
+                || self.can_be_read() && other.can_be_read())
+    }
+
+    /// Whether it is a sequence, or the type of another relation.
+    fn can_be_read(self) -> bool {
+        self.class == pg_sys::RelationRelationId
+            || self.class == pg_sys::TypeRelationId && !self.can_be_called()
     }
 
     /// A cast can be written as a call, but to no row type.
@@ -101,5 +109,18 @@ fn any(mut is_wanted: impl FnMut(Oid, &Columns) -> bool) -> bool {
         catalog::scan(class, None, [], core::ptr::null_mut(), |row| {
             is_wanted(class, &*pg_sys::GETSTRUCT(row).cast())
         })
-    })
+    }) || any_sequence(is_wanted)
+}
+
+fn any_sequence(mut is_wanted: impl FnMut(Oid, &Columns) -> bool) -> bool {
+    let class = pg_sys::RelationRelationId;
+    // SAFETY: inside a transaction; rows of this catalog have this layout.
+    unsafe {
+        catalog::scan(class, None, [], core::ptr::null_mut(), |row| {
+            let one = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_class>();
+            let (oid, name, schema, owner) = (one.oid, one.relname, one.relnamespace, one.relowner);
+            one.relkind as u8 == pg_sys::RELKIND_SEQUENCE
+                && is_wanted(class, &Columns { oid, name, schema, owner })
+        })
+    }
 }

@@ -474,6 +474,7 @@ fn other_objects_in_the_way(a: &Arena) -> Result<()> {
         (function, "ap_it(n)", &format!("{domain} {sees}")),
         (function, "(SELECT ap_it(n))", aggregate),
         (domain, "(SELECT ap_it(n))", aggregate),
+        (view, "count(*) FROM ap_it", "SEQUENCE ap_it; GRANT SELECT ON ap_it TO PUBLIC"),
         (view, "v FROM ap_it", "VIEW ap_it AS SELECT ap_says('sees') AS v"),
     ] {
         make_roles(a)?;

@@ -139,6 +139,29 @@ unsafe extern "C-unwind" fn may_begin(function: *const pg_sys::FmgrInfo) {
     let function = unsafe { (*function).fn_oid };
     found_functions::check(function, CALLERS.with_borrow(Vec::is_empty));
     super::interpreters::check_function(function);
+    refuse_other_syntax(function);
+}
+
+/// From version 18 on, the text of a function in SQL is parsed once in a process, and the server does not say where that is
+/// kept. So no caller may choose what its backslashes mean. After a statement's functions the process ends.
+fn refuse_other_syntax(function: Oid) {
+    if pg_sys::PG_VERSION_NUM < 180_000 || applying::running() || Caller::current().is_none() {
+        return;
+    }
+    // SAFETY: a setting of this process, which exists; its value is copied at once.
+    let is_changed = unsafe {
+        !pg_sys::standard_conforming_strings
+            && bytes(pg_sys::GetConfigOptionResetString(c"standard_conforming_strings".as_ptr()))
+                == b"on"
+    };
+    if is_changed && matches!(kind(function), Kind::Sql { .. }) {
+        report::error(
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            "cannot call a function in SQL for another node with standard_conforming_strings turned off",
+            "This process serves other roles, too.",
+            "Write E'...' where backslashes are escapes.",
+        );
+    }
 }
 
 fn is_plpgsql(function: &pg_sys::FmgrInfo) -> bool {

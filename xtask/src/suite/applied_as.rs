@@ -27,6 +27,7 @@ checks!("applied_as":
     constants_in_all_parts_of_a_table,
     constants_in_the_key_of_an_ancestor,
     settings_of_functions,
+    nobody_chooses_how_anothers_function_is_read,
     rows_of_unlogged_tables,
     settings_where_unlogged_rows_are_read,
     cursors_where_unlogged_rows_are_read,
@@ -719,5 +720,27 @@ fn owners_share_no_interpreter(a: &Arena) -> Result<()> {
     bob.run("ALTER FUNCTION ap_outer SET search_path = public")?;
     bob.run("INSERT INTO ap_tcl VALUES (1)")?;
     a.run(1, "DROP EXTENSION pltcl CASCADE")?;
+    a.run(1, GONE).map(drop)
+}
+
+/// From version 18 on a process parses a function in SQL once, with the settings of its first caller.
+fn nobody_chooses_how_anothers_function_is_read(a: &Arena) -> Result<()> {
+    make_roles(a)?;
+    a.run(
+        1,
+        r"SET ROLE ap_bob; CREATE FUNCTION ap_bob.bare(t text) RETURNS text IMMUTABLE LANGUAGE sql SET search_path = pg_catalog AS
+           $$ SELECT regexp_replace(t, '\s', '', 'g') $$;
+         CREATE TABLE ap_bob.t(id int PRIMARY KEY, name text); CREATE INDEX ON ap_bob.t (ap_bob.bare(name));
+         SET ROLE ap_alice; CREATE FUNCTION ap_alice.f(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+           SET standard_conforming_strings = off AS 'BEGIN PERFORM ap_bob.bare(n::text); RETURN n; END';
+         CREATE TABLE ap_alice.t(id int PRIMARY KEY); CREATE INDEX ON ap_alice.t (ap_alice.f(id))",
+    )?;
+    let hers = a.on(1)?.run("SET ROLE ap_alice; INSERT INTO ap_alice.t VALUES (1)");
+    a.run(1, "SET ROLE ap_bob; INSERT INTO ap_bob.t VALUES (1, 'a bs')")?;
+    a.expect(
+        "SET enable_seqscan = off; SELECT id FROM ap_bob.t WHERE ap_bob.bare(name) = 'abs'",
+        "1",
+    )?;
+    ensure!(hers.is_ok() == (major() < 18), "{hers:?}");
     a.run(1, GONE).map(drop)
 }

@@ -449,14 +449,12 @@ fn others(owner: pg_sys::Oid) -> Vec<pg_sys::Oid> {
 fn in_use(others: &[pg_sys::Oid]) -> Vec<pg_sys::Oid> {
     let (mut users, own): (Vec<_>, Vec<_>) =
         others.iter().copied().partition(|role| role.to_u32() >= pg_sys::FirstNormalObjectId);
-    // SAFETY: inside a transaction; catalog look-ups. The server remembers the roles of one member at a time.
-    let roles_of = |user: &pg_sys::Oid| {
-        let user = *user;
-        own.iter()
-            .copied()
-            .filter(move |role| unsafe { pg_sys::is_member_of_role_nosuper(user, *role) })
-    };
-    let used: BTreeSet<u32> = users.iter().flat_map(roles_of).map(pg_sys::Oid::to_u32).collect();
+    // SAFETY: inside a transaction; catalog look-ups.
+    let is_member = |user, role| unsafe { pg_sys::is_member_of_role_nosuper(user, role) };
+    // In this order: the server remembers the roles of one member at a time.
+    let roles_of = |user| own.iter().copied().filter(move |role| is_member(user, *role));
+    let used: BTreeSet<u32> =
+        users.iter().copied().flat_map(roles_of).map(pg_sys::Oid::to_u32).collect();
     // Who becomes that one does so through the owner of the database: if he is trusted, so are they.
     let is_trusted = |role: &u32| {
         *role == pg_sys::ROLE_PG_DATABASE_OWNER && !others.contains(&rights::owner_of_database())

@@ -3,7 +3,7 @@
 //! It cannot say which rows it will come to. So it asks which ones it must *not* take, and is lent all others of the
 //! table until it ends. The lender asks for each row from then on, and with that takes it back.
 
-use super::{LockManager, Request, Row, Strength};
+use super::{Request, Row, Strength};
 use mtm_core::wire::{DecodeError, Reader, Writer};
 use mtm_core::{NodeId, NodeSet};
 
@@ -25,7 +25,7 @@ pub struct Rows([u64; 16]);
 impl Rows {
     /// None.
     pub const NONE: Self = Self([0; 16]);
-    const ALL: Self = Self([u64::MAX; 16]);
+    pub(super) const ALL: Self = Self([u64::MAX; 16]);
 
     fn bits(row: Row) -> [(usize, u64); 3] {
         let hash = (row.key ^ row.key >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -152,34 +152,24 @@ impl Loans {
         }
     }
 
+    /// Whether the transaction is too large to give a loan up for this request.
+    pub(super) fn is_needed_against(&mut self, request: &Request) -> bool {
+        self.rows > MANY_ROWS && self.against(request).is_some()
+    }
+
+    /// The table is lent for this request.
+    pub(super) fn give_way(&mut self, request: &Request) {
+        if let Some(loan) = self.against(request) {
+            loan.lenders.remove(request.ticket.node);
+            loan.borrowers.insert(request.ticket.node);
+        }
+    }
+
     /// The transaction has ended.
     pub(super) const fn end(&mut self) {
         if self.requests > SINGLE_REQUESTS {
             self.all = [None; LOANS];
         }
         (self.requests, self.rows) = (0, 0);
-    }
-}
-
-impl LockManager<'_> {
-    /// Lends a table for a request. Returns the rows that this node keeps.
-    pub(super) fn lend(&mut self, request: &Request) -> Rows {
-        let excludes = |strength: Strength| strength.excludes(request.strength);
-        let mut except = Rows::NONE;
-        for at in 0..self.places.len() {
-            let loans = &mut self.places[at].loans;
-            let needs_it = loans.rows > MANY_ROWS && loans.against(request).is_some();
-            let (used, unlisted) = self.rows_used(at, request.row.table);
-            if needs_it || unlisted.is_some_and(excludes) {
-                return Rows::ALL;
-            }
-            used.filter(|(_, strength)| excludes(*strength))
-                .for_each(|(row, _)| except.insert(row));
-        }
-        for loan in self.places.iter_mut().filter_map(|place| place.loans.against(request)) {
-            loan.lenders.remove(request.ticket.node);
-            loan.borrowers.insert(request.ticket.node);
-        }
-        except
     }
 }

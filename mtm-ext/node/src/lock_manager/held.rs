@@ -1,6 +1,6 @@
 //! The locks that this node's transactions have: one pool for all, found by their row and listed by their process.
 
-use super::{LockManager, Purpose, Row, Strength};
+use super::{LockManager, Purpose, Request, Row, Strength};
 
 /// So many locks of the pool are kept for each process.
 pub const RESERVED: usize = 256;
@@ -42,6 +42,12 @@ impl Lock {
         older: END,
         next: END,
     };
+
+    /// Whether a request for its row waits for it.
+    pub(super) fn keeps_waiting(&self, request: &Request) -> bool {
+        let least = if request.purpose == Purpose::Check { Purpose::Change } else { Purpose::Hold };
+        self.purpose >= least && self.strength.excludes(request.strength)
+    }
 }
 
 /// The locks of one process.

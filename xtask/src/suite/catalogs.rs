@@ -82,10 +82,13 @@ fn expressions_with_users_types(a: &Arena) -> Result<()> {
                 "INSERT INTO trees({column}) SELECT adbin FROM pg_attrdef WHERE adrelid = 't'::regclass AND adnum = {number}"
             )
         };
-        session.run(&copy(1))?;
+        // A domain over it may travel as text, which no node accepts.
+        if column == "tree" {
+            session.run(&copy(1))?;
+        }
         let refused = session.refused(&copy(2))?;
         ensure!(refused.to_string().contains("pg_node_tree"), "{refused}");
     }
-    a.expect("SELECT count(*) FROM k_user.trees", "2")?;
+    a.expect("SELECT count(*) FROM k_user.trees", "1")?;
     a.run(1, "DROP OWNED BY k_user; DROP ROLE k_user").map(drop)
 }

@@ -3,26 +3,10 @@
 
 use super::acl::{self, Row};
 use super::describe::{DEFAULTS, as_oid};
-use crate::pg::compat;
 use crate::pg::parse::c_text;
+use crate::pg::{compat, ranges};
 use crate::rows;
-use core::ffi::c_int;
 use pgrx::pg_sys::{self, Datum, Oid};
-
-/// Of the server, and not looked into.
-#[repr(C)]
-struct MultirangeType([u8; 0]);
-
-#[pgrx::pg_guard]
-unsafe extern "C-unwind" {
-    /// `utils/multirangetypes.h`.
-    fn multirange_deserialize(
-        range: *mut pg_sys::TypeCacheEntry,
-        value: *const MultirangeType,
-        count: *mut c_int,
-        ranges: *mut *mut *mut pg_sys::RangeType,
-    );
-}
 
 /// An object: its catalog, and its number there.
 type Object = (Oid, Oid);
@@ -141,26 +125,13 @@ unsafe fn parts(of: Oid, value: Datum) -> Vec<(Oid, Datum)> {
                 fields.iter().filter(|field| !field.attisdropped).filter_map(field).collect()
             }
             pg_sys::TYPTYPE_RANGE => {
-                let entry =
-                    pg_sys::lookup_type_cache(of, pg_sys::TYPECACHE_RANGE_INFO.cast_signed());
-                let (mut lower, mut upper, mut is_empty) = Default::default();
-                pg_sys::range_deserialize(
-                    entry,
-                    whole.cast(),
-                    &raw mut lower,
-                    &raw mut upper,
-                    &raw mut is_empty,
-                );
-                let bounds = [lower, upper].into_iter().filter(|one| !is_empty && !one.infinite);
+                let bounds =
+                    ranges::bounds(of, whole).into_iter().flatten().filter(|one| !one.infinite);
                 bounds.map(|one| (pg_sys::get_range_subtype(of), one.val)).collect()
             }
             pg_sys::TYPTYPE_MULTIRANGE => {
                 let range = pg_sys::get_multirange_range(of);
-                let entry =
-                    pg_sys::lookup_type_cache(range, pg_sys::TYPECACHE_RANGE_INFO.cast_signed());
-                let (mut count, mut ranges) = (0, core::ptr::null_mut());
-                multirange_deserialize(entry, whole.cast(), &raw mut count, &raw mut ranges);
-                (0..count as usize).map(|at| (range, ranges.add(at).read().into())).collect()
+                ranges::of_multirange(range, whole).into_iter().map(|one| (range, one)).collect()
             }
             _ => {
                 let (element, mut part, mut all) =

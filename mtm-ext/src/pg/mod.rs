@@ -27,6 +27,7 @@ pub mod parse;
 pub mod pipe;
 pub mod placeholders;
 pub mod proc;
+pub mod ranges;
 pub mod reorder_buffer;
 pub mod rights;
 pub mod role_settings;

@@ -8,6 +8,7 @@
 #![allow(non_snake_case, reason = "functions of PostgreSQL keep their names")]
 
 mod catalog_view;
+mod column_scan;
 mod column_values;
 mod definitions;
 mod exchange;

@@ -1,7 +1,7 @@
 //! As whom the nodes' processes call what users have written, while they apply rows: never as a superuser, and
 //! never as somebody whom the function's author could not be anyway.
 
-use super::arena::Arena;
+use super::arena::{Arena, flat};
 use super::checks;
 use super::joining::{admin, own_cluster};
 use crate::host::major;
@@ -444,23 +444,28 @@ fn cursors_where_unlogged_rows_are_read(a: &Arena) -> Result<()> {
     )
 }
 
-/// Sequences go on behind the rows of tables, which are read for that.
+/// Sequences go on behind the rows of tables, which are read for that. No owner's function can make that fail.
 fn constants_when_a_node_leaves(a: &Arena) -> Result<()> {
     let own = own_cluster(a, "applied")?;
     make_roles(&own)?;
     own.run(
         1,
-        "SET ROLE ap_alice; CREATE TABLE ap_counted(id serial PRIMARY KEY); CREATE INDEX ON ap_counted (id) WHERE ap_says('counted') > 0;
-         INSERT INTO ap_counted SELECT FROM generate_series(1, 100)",
+        "SET ROLE ap_alice; CREATE SEQUENCE ap_up; CREATE SEQUENCE ap_down INCREMENT -1;
+         CREATE TABLE ap_counted(id serial PRIMARY KEY, small smallserial, up numeric DEFAULT nextval('ap_up'), down bigint DEFAULT nextval('ap_down'));
+         CREATE INDEX ON ap_counted (small) WHERE small < ap_says('counted');
+         CREATE INDEX ON ap_counted (up DESC); CREATE INDEX ON ap_counted (down);
+         INSERT INTO ap_counted SELECT g, g, g + 0.5, -g FROM generate_series(1, 1000) g;
+         INSERT INTO ap_counted VALUES (-1, -1, 'NaN', NULL), (-2, -2, 1e30, 5), (-3, -3, NULL, NULL)",
     )?;
+    let other = own.on(3)?;
+    other.run("SET ROLE ap_alice; CREATE TEMP TABLE ap_mine(id int DEFAULT nextval('ap_up'))")?;
     let said = Said::now(&own);
     admin(&own, 3)?.run("SELECT mtm.leave()")?;
-    let heard = said.since(&own)?;
-    ensure!(heard.iter().any(|(node, _)| *node == 3), "nothing was computed");
+    ensure!(said.since(&own)?.is_empty(), "a function was called");
     let next = own.cluster.nodes[2]
         .connect()?
-        .one("SET ROLE ap_alice; INSERT INTO ap_counted DEFAULT VALUES RETURNING id")?;
-    ensure!(next.parse::<u32>()? > 100, "{next}");
+        .run("SET ROLE ap_alice; INSERT INTO ap_counted DEFAULT VALUES RETURNING *")?;
+    ensure!(flat(&next) == "1001,1001,1001,-1001", "{}", flat(&next));
     own.cluster.destroy()
 }
 

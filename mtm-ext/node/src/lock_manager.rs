@@ -26,7 +26,7 @@ pub use batches::Rows;
 pub use held::{Lock, RESERVED, SHARED, pool_size};
 pub use message::LockMessage;
 pub use proxies::{Awaiting, Locker, Met, Proxy, table_bit};
-pub use request::{Purpose, Request, Row, Search, Strength, Ticket};
+pub use request::{Purpose, Request, Row, Search, Span, Strength, Ticket};
 
 use batches::Loans;
 use held::{Held, Pool};
@@ -311,14 +311,20 @@ impl LockManager<'_> {
     /// The strongest way in which the process at `at` has a row for this purpose.
     fn has(&self, at: usize, row: Row, purpose: Purpose) -> Option<Strength> {
         let own = self.locks_on(row).filter(|lock| lock.place as usize == at);
-        own.filter(|lock| lock.purpose >= purpose).map(|lock| lock.strength).max()
+        let own = own.filter(|lock| lock.purpose >= purpose && lock.row.covers(row));
+        own.map(|lock| lock.strength).max()
     }
 
-    /// Whether the process at `at` would have to ask somebody for a row, if it has room for it.
-    pub fn must_ask(&mut self, at: usize, row: Row, strength: Strength, others: NodeSet) -> bool {
+    /// Whether the process at `at` has not got a row yet, and other nodes may have rows of its table.
+    pub fn is_contested(
+        &mut self,
+        at: usize,
+        row: Row,
+        strength: Strength,
+        others: NodeSet,
+    ) -> bool {
         let free = self.shared.table(row.table).free[strength as usize];
-        let lenders = self.places[at].loans.lenders(row, strength);
-        !others.difference(free).difference(lenders).without(self.me).is_empty()
+        !others.difference(free).without(self.me).is_empty()
             && self.has(at, row, Purpose::Hold) < Some(strength)
     }
 
@@ -345,7 +351,7 @@ impl LockManager<'_> {
         let missing = others.difference(table.free[strength as usize]).without(self.me);
         let loans = &self.places[at].loans;
         let asks = !missing.difference(loans.lenders(row, strength)).is_empty();
-        if !self.has_room(at, 1) || asks && !loans.may_ask(1) {
+        if !self.has_room(at, 1) || !self.has_room_beside(at, row) || asks && !loans.may_ask(1) {
             return Wish::TooMany;
         }
         self.places[at].loans.count_row();

@@ -277,7 +277,8 @@ mod tests {
     fn row_lock(parts: &Parts) -> LockMessage {
         let Gid { origin, xid, generation } = parts.gid;
         let ticket = Ticket { clock: xid.0, node: origin, place: generation.0 as u32 };
-        let row = Row { table: generation.0, key: xid.0 };
+        let span = crate::lock_manager::Span { first: -1, last: xid.0.cast_signed() };
+        let row = Row { table: generation.0, key: xid.0, span };
         let has = (xid.0 % 3 == 0).then_some(Strength::KeyShare);
         use crate::lock_manager::Purpose::{Change, Check, Hold};
         let purpose = [Check, Hold, Change][generation.0 as usize % 3];

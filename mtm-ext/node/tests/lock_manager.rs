@@ -3,7 +3,7 @@
 use mtm_core::{Instant, NodeId, NodeSet, Rng};
 use mtm_node::lock_manager::{
     ASK_AGAIN_US, Found, Lock, LockManager, LockMessage, Place, Purpose, RESERVED, Request, Row,
-    Shared, Standing, Strength, Wish,
+    Shared, Span, Standing, Strength, Wish,
 };
 
 const PLACES: usize = 4;
@@ -62,6 +62,8 @@ struct World {
     singles: u64,
     /// How many of a hundred others have many rows.
     larges: u64,
+    /// Whether rows are ranges of a few keys.
+    spans: bool,
     loans: u32,
     /// How often two optimistic ones had the same row.
     conflicts: u32,
@@ -101,6 +103,7 @@ impl World {
             refers: 0,
             singles: 0,
             larges: 0,
+            spans: false,
             loans: 0,
             conflicts: 0,
             deadlocks: 0,
@@ -147,7 +150,7 @@ impl World {
     fn holders(&self, node: usize, but: usize, row: Row, strength: Strength) -> Vec<usize> {
         let clients = self.nodes[node].clients.iter().enumerate();
         let has = |client: &Client| {
-            client.has.iter().any(|(mine, how)| *mine == row && how.excludes(strength))
+            client.has.iter().any(|(mine, how)| mine.meets(row) && how.excludes(strength))
         };
         clients.filter(|(at, client)| *at != but && has(client)).map(|(at, _)| at).collect()
     }
@@ -259,13 +262,13 @@ impl World {
 
     /// A process updates a row; `None` if it has to wait.
     fn updates(&mut self, node: usize, at: usize, key: u64) -> Option<Wish> {
-        let wish = self.want(node, at, Row { table: 7, key }, Strength::NoKeyUpdate);
+        let wish = self.want(node, at, Row::new(7, key), Strength::NoKeyUpdate);
         self.gets(node, at, wish).then_some(wish)
     }
 
     /// A single update that meets nobody, though it `loses` perhaps: whether it has asked.
     fn single_asks(&mut self, node: usize, key: u64, loses: bool) -> bool {
-        let (row, alive, now) = (Row { table: 7, key }, self.alive, Instant(self.now));
+        let (row, alive, now) = (Row::new(7, key), self.alive, Instant(self.now));
         let wish = self.manager(node).want_optimistically(0, row, alive, now);
         assert!(self.gets(node, 0, wish));
         if loses {
@@ -361,7 +364,12 @@ impl World {
         } else {
             16
         };
-        let row = Row { table: self.rng.below(2), key: 1 + self.rng.below(keys) };
+        let row = Row::new(self.rng.below(2), 1 + self.rng.below(keys));
+        if self.spans {
+            let first = self.rng.below(40).cast_signed() - 20;
+            let span = Span { first, last: first + self.rng.below(6).cast_signed() };
+            return (Row { key: 1 + row.key % 2, span, ..row }, Strength::NoKeyUpdate);
+        }
         if self.rng.below(100) < self.refers {
             return (row, Strength::KeyShare);
         }
@@ -436,6 +444,45 @@ fn nor_where_most_locks_are_those_of_foreign_keys() {
         passed += world.passed;
     }
     assert!(passed > 100, "who waited was passed only {passed} times");
+}
+
+#[test]
+fn ranges_that_overlap_are_never_locked_on_two_nodes() {
+    let mut deadlocks = 0;
+    for seed in 0..120 {
+        let mut world = World::new(seed, 2 + seed as usize % 3, 30, seed % 2 == 1);
+        world.spans = true;
+        world.run();
+        deadlocks += world.deadlocks;
+    }
+    assert!(deadlocks > 10, "there were only {deadlocks} deadlocks to end");
+}
+
+#[test]
+fn ranges_wait_only_for_those_that_they_overlap() {
+    let range = |key, first, last| Row { table: 7, key, span: Span { first, last } };
+    let mut world = World::new(1, 2, 1, false);
+    let mut gets = |node, row| {
+        let wish = world.want(node, 0, row, Strength::NoKeyUpdate);
+        wish != Wish::TooMany && world.gets(node, 0, wish)
+    };
+    assert!(gets(0, range(1, -5, 5)) && gets(1, range(1, 6, 9)) && gets(1, range(2, -5, 5)));
+    assert!(!gets(1, range(1, 5, 9)), "a part of it was taken for the whole");
+    assert_eq!((0..1_000).filter(|at| gets(0, range(3, *at, *at))).count(), 256);
+    assert!(gets(0, range(4, 0, 0)));
+}
+
+#[test]
+fn a_rival_is_who_had_the_row_first_on_the_same_node() {
+    use Strength::{NoKeyUpdate, Share};
+    let (mut world, row) = (World::new(1, 2, 1, false), Row::new(7, 1));
+    let mut rival = |at, strength| {
+        let wish = world.want(0, at, row, strength);
+        assert!(world.gets(0, at, wish));
+        world.manager(0).rival(at, row, strength)
+    };
+    assert_eq!([rival(0, Share), rival(1, Share), rival(2, NoKeyUpdate)], [None, None, Some(0)]);
+    assert_eq!(rival(0, NoKeyUpdate), None, "it waits for one who waits for it");
 }
 
 #[test]
@@ -519,7 +566,7 @@ fn many_foreign_keys_of_two_nodes_cost_no_messages() {
     world.now = 10_000_000;
     let mut asked = 0;
     for (node, key) in (0..2).flat_map(|node| (1..3_000).map(move |key| (node, key))) {
-        let wish = world.want(node, 0, Row { table: 7, key }, Strength::KeyShare);
+        let wish = world.want(node, 0, Row::new(7, key), Strength::KeyShare);
         assert!(world.gets(node, 0, wish));
         asked += u32::from(wish != Wish::Has);
     }
@@ -566,8 +613,7 @@ fn single_updates_of_all_nodes_ask_seldom_unless_they_lose_often() {
 #[test]
 fn the_answer_for_a_foreign_key_opens_no_stripe() {
     let mut world = World::new(1, 2, 1, false);
-    let Wish::Asks(request, _) = world.want(0, 0, Row { table: 7, key: 1 }, Strength::KeyShare)
-    else {
+    let Wish::Asks(request, _) = world.want(0, 0, Row::new(7, 1), Strength::KeyShare) else {
         panic!("nobody is asked")
     };
     assert!(matches!(world.answer(1, request), LockMessage::Granted { stripes: 0, .. }));
@@ -584,7 +630,7 @@ fn a_node_that_was_away_asks_again() {
 #[test]
 fn who_goes_with_the_holder_of_a_row_passes_who_waits_for_him() {
     use Strength::{KeyShare, NoKeyUpdate, Share, Update};
-    let row = Row { table: 7, key: 1 };
+    let row = Row::new(7, 1);
     for (row, held, comes, passes) in [
         (row, KeyShare, KeyShare, true),
         (row, Share, Share, true),
@@ -612,7 +658,7 @@ fn who_goes_with_the_holder_of_a_row_passes_who_waits_for_him() {
 #[test]
 fn a_check_waits_only_for_who_changes_its_row() {
     use Purpose::{Change, Check, Hold};
-    let row = Row { table: 7, key: 1 };
+    let row = Row::new(7, 1);
     for (first, comes, passes) in [
         (&[Hold][..], Check, true),
         (&[Change], Check, false),
@@ -637,7 +683,7 @@ fn a_check_waits_only_for_who_changes_its_row() {
 #[test]
 fn a_check_gets_its_turn_at_a_busy_row() {
     let mut world = World::new(1, 2, 1, false);
-    let (row, alive, now) = (Row { table: 7, key: 1 }, world.alive, Instant(world.now));
+    let (row, alive, now) = (Row::new(7, 1), world.alive, Instant(world.now));
     assert!(world.updates(0, 0, 1).is_some());
     let check = world.manager(1).want(0, row, (Strength::Share, Purpose::Check), alive, now);
     assert!(!world.gets(1, 0, check));
@@ -654,7 +700,7 @@ fn foreign_keys_cost_no_messages_also_beside_one_node_that_updates() {
     let mut asked = 0;
     let wishes = [(0, Strength::NoKeyUpdate), (1, Strength::KeyShare), (2, Strength::KeyShare)];
     for (key, (node, strength)) in (0..1_000).zip(wishes.into_iter().cycle()) {
-        let (row, now) = (Row { table: 7, key }, Instant(world.now));
+        let (row, now) = (Row::new(7, key), Instant(world.now));
         if let Wish::Asks(request, others) =
             world.manager(node).want(0, row, (strength, Purpose::Change), alive, now)
         {
@@ -668,7 +714,7 @@ fn foreign_keys_cost_no_messages_also_beside_one_node_that_updates() {
         world.release(node, 0);
     }
     assert!(asked <= 6, "asked {asked} times");
-    let (row, now) = (Row { table: 7, key: 1 }, Instant(world.now));
+    let (row, now) = (Row::new(7, 1), Instant(world.now));
     let wish = world.manager(0).want(0, row, (Strength::Update, Purpose::Change), alive, now);
     assert!(matches!(wish, Wish::Asks(_, nodes) if nodes.len() == 2), "a DELETE: {wish:?}");
 }
@@ -702,7 +748,7 @@ fn a_table_that_one_node_uses_costs_no_messages() {
     let mut asked = 0;
     for key in 0..1_000 {
         let now = Instant(world.now);
-        let row = Row { table: 7, key };
+        let row = Row::new(7, key);
         if let Wish::Asks(request, nodes) =
             world.manager(0).want(0, row, (Strength::Update, Purpose::Change), alive, now)
         {
@@ -717,7 +763,7 @@ fn a_table_that_one_node_uses_costs_no_messages() {
     }
     assert_eq!(asked, 1);
     // Until another one wants a row of it.
-    let (row, now) = (Row { table: 7, key: 1 }, Instant(world.now));
+    let (row, now) = (Row::new(7, 1), Instant(world.now));
     let wish = world.manager(1).want(0, row, (Strength::Update, Purpose::Change), alive, now);
     assert!(matches!(wish, Wish::Asks(..)), "{wish:?}");
     let Wish::Asks(request, _) = wish else { return };

@@ -77,8 +77,7 @@ impl World {
         let there = self.all[next].0;
         let Some(wait) = wait else { return };
         if wait == Wait::Row {
-            let (row, how, now) =
-                (Row { table: 1, key: 1 + t as u64 }, Strength::Update, Instant(1));
+            let (row, how, now) = (Row::new(1, 1 + t as u64), Strength::Update, Instant(1));
             let wish = self.manager(here).want(
                 t,
                 row,

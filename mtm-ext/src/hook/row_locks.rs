@@ -36,7 +36,7 @@ pub fn lock(row: Row, (strength, purpose): (Strength, Purpose), policy: Policy) 
     let (me, peers) = (proc::my_procno() as usize, shmem::header().peers_set());
     let wish = shmem::row_locks(|locks| match (policy, strength) {
         _ if locks.count(me) >= most() => Some((Wish::TooMany, false)),
-        (Policy::Unasked, _) if locks.must_ask(me, row, strength, peers) => None,
+        (Policy::Uncontested, _) if locks.is_contested(me, row, strength, peers) => None,
         (Policy::Optimistic, Strength::NoKeyUpdate) => {
             Some((locks.want_optimistically(me, row, peers, proc::now()), locks.is_optimistic(me)))
         }
@@ -57,6 +57,20 @@ pub fn lock(row: Row, (strength, purpose): (Strength, Purpose), policy: Policy) 
             wait.run(me)
         }
     }
+}
+
+/// Waits for a session of this node that had locked a row before this one, after `free` has given the row up. Whether there
+/// was one.
+pub fn await_rival(row: Row, strength: Strength, free: &mut dyn FnMut()) -> bool {
+    // Its locks are freed before it begins another transaction.
+    let rival = shmem::row_locks(|locks| {
+        let at = locks.rival(proc::my_procno() as usize, row, strength)?;
+        Some(lockwait::Transaction::of(at as proc::ProcNo))
+    });
+    let Some(rival) = rival else { return false };
+    free();
+    rival.wait();
+    true
 }
 
 struct Wait {

@@ -8,23 +8,26 @@
 mod changed_values;
 mod check_options;
 pub mod copied_rows;
+mod entries;
 mod hashes;
 mod new_rows;
 mod optimistic;
+mod row_names;
+mod spans;
 mod unique_values;
+mod versions;
 
 pub use hashes::hash_name;
 
 use super::shared_rows;
 use crate::pg::callbacks::{Got, Policy, callbacks};
-use crate::pg::catalog::key_index;
 use crate::pg::compat;
-use crate::pg::parse::oids;
 use core::cell::RefCell;
-use core::ffi::{CStr, c_int, c_void};
-use hashes::{Hashed, add_value, hashed, name_of};
+use core::ffi::{CStr, c_void};
 use mtm_node::lock_manager::{Purpose, Row, Strength};
 use pgrx::pg_sys::{self, CmdType, LockTupleMode, LockWaitPolicy, NodeTag, Oid};
+use row_names::hidden;
+use versions::Reader;
 
 type Execute = unsafe extern "C-unwind" fn(*mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot;
 
@@ -38,28 +41,13 @@ enum Taker {
     Merges,
 }
 
-/// How rows of a table are known.
-#[derive(Debug)]
-struct Table {
-    relid: Oid,
-    name: u64,
-    /// Columns of its key, or all that can be hashed if it has none. Empty if its rows have no names.
-    key: Vec<(i16, Hashed)>,
-    /// Whether it has none: then each change gives a row another name.
-    is_keyless: bool,
-    /// A unique index of such a table, with its name. A row that has no null there is known by that alone.
-    unique: Option<(u64, Vec<(i16, Hashed)>)>,
-    /// For rows that are read to see their key.
-    slot: *mut pg_sys::TupleTableSlot,
-}
-
 #[derive(Debug)]
 struct Watched {
     plan: *mut pg_sys::PlanState,
     /// The server's own function for this plan.
     next: Execute,
     taker: Taker,
-    tables: Vec<Table>,
+    tables: Vec<Reader>,
     /// Tables that get new rows.
     targets: Vec<new_rows::Target>,
     /// Tables whose rows are updated.
@@ -259,16 +247,6 @@ unsafe extern "C-unwind" fn lock_rows(
     }
 }
 
-/// The value of a column, `None` if it is null. The plan hands over some beside those of the row.
-///
-/// # Safety
-/// All attributes of the slot are there.
-unsafe fn hidden(slot: *mut pg_sys::TupleTableSlot, number: i32) -> Option<pg_sys::Datum> {
-    let at = usize::try_from(number).ok()?.checked_sub(1)?;
-    // SAFETY: the caller's promise; numbers of the plan are within the slot.
-    unsafe { (!*(*slot).tts_isnull.add(at)).then(|| *(*slot).tts_values.add(at)) }
-}
-
 /// # Safety
 /// As [`lock_rows`].
 unsafe fn lock_changed(
@@ -415,8 +393,7 @@ unsafe fn lock_marked(
     }
 }
 
-/// Locks the row at this place. Without a key it has another name after each change, and the one of its newest version
-/// counts: whoever comes later sees only that.
+/// Locks the row at this place.
 ///
 /// # Safety
 /// As [`row_at`].
@@ -428,46 +405,12 @@ unsafe fn lock_at(
     policy: Policy,
 ) -> Got {
     // SAFETY: the caller's promise.
-    let name = || unsafe { row_at(plan, relation, place) };
-    let Some(mut row) = name() else { return Got::Row };
-    let strength = strength();
-    // SAFETY: as above.
-    let relid = unsafe { (*relation).rd_id };
-    let keyless = with_watched(plan, |watched| {
-        watched.tables.iter().any(|table| table.relid == relid && table.is_keyless)
-    });
-    if keyless != Some(true) {
-        return (callbacks().lock_row)(row, strength, policy);
-    }
-    let had = (callbacks().rows_locked)();
-    let policy = if policy == Policy::Optimistic { Policy::Wait } else { policy };
-    loop {
-        let got = (callbacks().lock_row)(row, strength, policy);
-        match (got == Got::Asked).then(name).flatten() {
-            Some(newer) if newer != row => row = newer,
-            _ => return got,
-        }
-        // Values come back, and who kept the old name could wait in a circle with somebody who wants it.
-        (callbacks().free_rows)(had);
-    }
-}
-
-/// The place of a row's newest version that is not rolled back. What another node has committed may be only prepared here.
-///
-/// # Safety
-/// As [`row_at`].
-unsafe fn newest(relation: pg_sys::Relation, place: pg_sys::Datum) -> pg_sys::ItemPointerData {
-    // SAFETY: the caller's promise. The place is copied; the scan ends here.
     unsafe {
-        let mut place = *place.cast_mut_ptr::<pg_sys::ItemPointerData>();
-        let mut dirty = pg_sys::SnapshotData {
-            snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY,
-            ..Default::default()
-        };
-        let scan = pg_sys::table_beginscan_tid(relation, &raw mut dirty);
-        pg_sys::table_tuple_get_latest_tid(scan, &raw mut place);
-        pg_sys::table_endscan(scan);
-        place
+        let place = *place.cast_mut_ptr();
+        with_reader(plan, relation, |reader| match reader.name(place) {
+            Some(name) => reader.lock((place, name), strength(), policy),
+            None => Got::Row,
+        })
     }
 }
 
@@ -480,135 +423,28 @@ unsafe fn row_at(
     relation: pg_sys::Relation,
     place: pg_sys::Datum,
 ) -> Option<Row> {
+    // SAFETY: the caller's promise.
+    unsafe { with_reader(plan, relation, |reader| reader.name(*place.cast_mut_ptr())) }
+}
+
+/// # Safety
+/// The table is open as long as the plan runs.
+unsafe fn with_reader<R>(
+    plan: *mut pg_sys::PlanState,
+    relation: pg_sys::Relation,
+    body: impl FnOnce(&Reader) -> R,
+) -> R {
     // SAFETY: the caller's promise. What is known of the table is taken out of the list while functions of
     // types run, which may run queries.
     unsafe {
         let relid = (*relation).rd_id;
         let known = with_watched(plan, |watched| {
-            let at = watched.tables.iter().position(|table| table.relid == relid)?;
+            let at = watched.tables.iter().position(|reader| reader.table.relid == relid)?;
             Some(watched.tables.swap_remove(at))
         });
-        let table = known.flatten().unwrap_or_else(|| describe((*plan).state, relation));
-        let row = hash_row(&table, relation, place);
-        with_watched(plan, |watched| watched.tables.push(table));
-        row
-    }
-}
-
-/// # Safety
-/// As [`row_at`].
-unsafe fn hash_row(table: &Table, relation: pg_sys::Relation, place: pg_sys::Datum) -> Option<Row> {
-    // SAFETY: the slot is one for this table's rows; a key's columns are among them. It is emptied before
-    // the next row is read, so that it keeps no page.
-    unsafe {
-        if table.key.is_empty() {
-            return None;
-        }
-        let read = (*(*relation).rd_tableam).tuple_fetch_row_version?;
-        let any = &raw mut pg_sys::SnapshotAnyData;
-        let mut place = match table.is_keyless {
-            true => newest(relation, place),
-            false => *place.cast_mut_ptr(),
-        };
-        if !read(relation, &raw mut place, any, table.slot) {
-            return None;
-        }
-        pg_sys::slot_getallattrs(table.slot);
-        let is_whole = |columns: &[(i16, Hashed)]| {
-            columns.iter().all(|(number, _)| hidden(table.slot, i32::from(*number)).is_some())
-        };
-        let (mut key, columns) = match &table.unique {
-            Some((name, columns)) if is_whole(columns) => (*name, columns),
-            _ => (0, &table.key),
-        };
-        for (number, column) in columns {
-            key = add_value(key, *column, hidden(table.slot, i32::from(*number)));
-        }
-        pg_sys::ExecClearTuple(table.slot);
-        Some(Row { table: table.name, key })
-    }
-}
-
-/// # Safety
-/// The table is open, and the state is that of a query that runs.
-unsafe fn describe(state: *mut pg_sys::EState, relation: pg_sys::Relation) -> Table {
-    // SAFETY: the caller's promise; the slot is released with the others of the query.
-    unsafe {
-        let before = pg_sys::MemoryContextSwitchTo((*state).es_query_cxt);
-        let slot = pg_sys::table_slot_create(relation, &raw mut (*state).es_tupleTable);
-        pg_sys::MemoryContextSwitchTo(before);
-        let (relid, name) = ((*relation).rd_id, name_of(relation));
-        let index = key_index(relation);
-        let is_keyless = index == pg_sys::InvalidOid;
-        let (key, unique) = match is_keyless {
-            true => (all_of(relation), unique_of(relation)),
-            false => (columns_of(relation, index).unwrap_or_default(), None),
-        };
-        Table { relid, name, key, is_keyless, unique, slot }
-    }
-}
-
-/// The columns of a table that can be hashed.
-///
-/// # Safety
-/// The table is open.
-unsafe fn all_of(relation: pg_sys::Relation) -> Vec<(i16, Hashed)> {
-    // SAFETY: the caller's promise; the types of its columns exist.
-    unsafe {
-        let columns = compat::columns(relation).into_iter().filter(|column| !column.attisdropped);
-        columns
-            .filter_map(|column| {
-                Some((column.attnum, hashed(column.atttypid, column.attcollation)?))
-            })
-            .collect()
-    }
-}
-
-/// One of the indexes to which foreign keys can refer, with its name: the same one on all nodes.
-///
-/// # Safety
-/// The table is open.
-unsafe fn unique_of(relation: pg_sys::Relation) -> Option<(u64, Vec<(i16, Hashed)>)> {
-    let lock = pg_sys::AccessShareLock as c_int;
-    // SAFETY: the caller's promise; each index is closed again.
-    unsafe {
-        let named = |relid: Oid| {
-            let index = pg_sys::index_open(relid, lock);
-            let form = &*(*index).rd_index;
-            let is_plain = form.indisunique
-                && form.indisvalid
-                && form.indimmediate
-                && !form.indisexclusion
-                && pg_sys::RelationGetIndexExpressions(index).is_null()
-                && pg_sys::RelationGetIndexPredicate(index).is_null();
-            let name = is_plain.then(|| name_of(index));
-            pg_sys::index_close(index, lock);
-            Some((name?, columns_of(relation, relid)?))
-        };
-        let all = oids(pg_sys::RelationGetIndexList(relation)).into_iter();
-        all.filter_map(named).min_by_key(|(name, _)| *name)
-    }
-}
-
-/// The columns of an index; `None` if one of them cannot be hashed.
-///
-/// # Safety
-/// The table is open, and has this index, which has no expressions.
-unsafe fn columns_of(relation: pg_sys::Relation, index: Oid) -> Option<Vec<(i16, Hashed)>> {
-    let lock = pg_sys::AccessShareLock as c_int;
-    // SAFETY: the caller's promise; an index has as many collations as columns.
-    unsafe {
-        let index = pg_sys::index_open(index, lock);
-        let form = &*(*index).rd_index;
-        let columns = form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs()));
-        let collation = |at: usize| *(*index).rd_indcollation.add(at);
-        let columns: Vec<_> =
-            columns.iter().enumerate().map(|(at, number)| (*number, collation(at))).collect();
-        pg_sys::index_close(index, lock);
-        let key = columns.into_iter().map(|(number, collation)| {
-            let of = pg_sys::get_atttype((*relation).rd_id, number);
-            Some((number, hashed(of, collation)?))
-        });
-        key.collect()
+        let reader = known.flatten().unwrap_or_else(|| Reader::new((*plan).state, relation));
+        let result = body(&reader);
+        with_watched(plan, |watched| watched.tables.push(reader));
+        result
     }
 }

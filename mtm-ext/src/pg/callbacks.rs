@@ -40,6 +40,9 @@ pub struct Callbacks {
     pub locks_rows: fn() -> bool,
     /// Locks a row on all nodes.
     pub lock_row: fn(Row, (Strength, Purpose), Policy) -> Got,
+    /// If another session of this node had locked the row before this one: calls the function, waits for the end of that
+    /// one's transaction, and says so.
+    pub await_rival: fn(Row, Strength, &mut dyn FnMut()) -> bool,
     /// This session has waited long for its proxies: searches for a deadlock.
     pub search_users: fn(),
     /// How many rows this session's transaction has locked.
@@ -110,8 +113,8 @@ pub enum Policy {
     Wait,
     /// Say so at once.
     Ask,
-    /// Take it only if nobody has to be asked; otherwise it counts as busy.
-    Unasked,
+    /// Take it only if no other node uses its table; otherwise it counts as busy.
+    Uncontested,
     /// Wait, or leave it to the votes: the statement can be executed again (specs/adr/0316).
     Optimistic,
 }

@@ -12,11 +12,7 @@ use super::open_table::Open;
 /// Inside a transaction, with no buffer locked.
 pub(super) unsafe fn wait_for(xid: pg_sys::TransactionId, queue: impl FnOnce()) {
     queue();
-    let none = core::ptr::null_mut();
-    // SAFETY: the caller's promise; an interrupt leaves by an ERROR.
-    unsafe {
-        pg_sys::XactLockTableWait(xid, none, none.cast(), pg_sys::XLTW_Oper::XLTW_None);
-    }
+    crate::pg::lockwait::wait_for_transaction(xid);
 }
 
 /// Waits until `xid`, which has the row at `tid`, is finished. As PostgreSQL's own sessions do, we

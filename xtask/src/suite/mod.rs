@@ -37,6 +37,7 @@ mod early;
 mod encodings;
 mod endless;
 mod endurance;
+mod exclusions;
 mod failing;
 mod failover;
 mod features;
@@ -222,6 +223,7 @@ const GROUPS: &[&[Check]] = &[
     row_locks::CHECKS,
     row_waits::CHECKS,
     value_waits::CHECKS,
+    exclusions::CHECKS,
     many_rows::CHECKS,
     table_locks::CHECKS,
     advisory::CHECKS,

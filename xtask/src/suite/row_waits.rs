@@ -3,6 +3,7 @@
 
 use super::arena::{Arena, flat};
 use super::checks;
+use super::value_waits::{after, are_duplicates, passes};
 use crate::session::{Rows, Session, SqlError};
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -35,6 +36,9 @@ checks!("row_waits":
     foreign_keys_wait_on_both_sides,
     shared_locks_pass_who_waits,
     rows_without_a_key,
+    a_hot_row_without_a_key_refuses_nobody,
+    a_row_whose_key_has_changed_meanwhile,
+    keys_without_a_hash_function,
     rows_with_a_unique_index_only,
     keys_of_enums,
     a_value_that_is_reached_on_many_ways,
@@ -249,7 +253,7 @@ fn schema_change_of_who_is_waited_for(a: &Arena) -> Result<()> {
 }
 
 /// Nine clients on three nodes execute 40 statements each, about half of them for row 1 and the others for 1 to 5.
-fn crowd(a: &Arena, statement: impl Fn(usize) -> String + Sync) -> Result<()> {
+pub(super) fn crowd(a: &Arena, statement: impl Fn(usize) -> String + Sync) -> Result<()> {
     let all = |client: usize| -> Result<()> {
         let session = a.on(1 + client % 3)?;
         for at in 0..40 {
@@ -613,6 +617,44 @@ fn rows_without_a_key(a: &Arena) -> Result<()> {
     let got = while_waits(a, 3, &three, update, || Ok(two.run("COMMIT").map(drop)?))??;
     ensure!(flat(&got) == "3", "the third got {}", flat(&got));
     a.expect("SELECT v FROM rw_keyless ORDER BY name", "3;7")
+}
+
+/// Within BEGIN, so that the server repeats nothing.
+fn a_hot_row_without_a_key_refuses_nobody(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE rw_single(v int); INSERT INTO rw_single VALUES (0)")?;
+    let add = "UPDATE rw_single SET v = v + 1";
+    crowd(a, |id| match id {
+        1 => format!("BEGIN; {add}; COMMIT"),
+        2 | 3 => format!("BEGIN; SELECT FROM rw_single FOR UPDATE; {add}; COMMIT"),
+        _ => format!("BEGIN; {add} + 1; {add} - 3; {add}; COMMIT"),
+    })?;
+    a.expect("SELECT v FROM rw_single", "360")
+}
+
+/// The third one knows it by its new key only.
+fn a_row_whose_key_has_changed_meanwhile(a: &Arena) -> Result<()> {
+    table(a, "rw_renamed")?;
+    let (one, two, three) = (a.on(1)?, a.on(2)?, a.on(3)?);
+    one.run("UPDATE rw_renamed SET v = 1 WHERE id = 1")?;
+    one.run("BEGIN; UPDATE rw_renamed SET id = 11 WHERE id = 1")?;
+    let update = "BEGIN; UPDATE rw_renamed SET v = v + 1 WHERE v > 0";
+    while_waits(a, 2, &two, update, || Ok(one.run("COMMIT").map(drop)?))??;
+    while_waits(a, 3, &three, update, || Ok(two.run("COMMIT").map(drop)?))??;
+    three.run("COMMIT")?;
+    a.expect("SELECT v FROM rw_renamed WHERE id = 11", "3")
+}
+
+fn keys_without_a_hash_function(a: &Arena) -> Result<()> {
+    for (at, kind) in ["varbit", "money", "tsvector"].into_iter().enumerate() {
+        let insert = |key| format!("INSERT INTO rw_unhashed{at} VALUES ('{key}', 0)");
+        a.run(1, &format!("CREATE TABLE rw_unhashed{at}(k {kind} PRIMARY KEY, v int)"))?;
+        passes(a, &insert("0"), &insert("10"))?;
+        are_duplicates(a, &[(&insert("1"), &insert("1"))])?;
+        let update = format!("UPDATE rw_unhashed{at} SET v = v + 1 WHERE k = '1' RETURNING v");
+        let got = after(a, &update, &update)?;
+        ensure!(got == "2", "{kind}: {got}");
+    }
+    Ok(())
 }
 
 fn keys_of_enums(a: &Arena) -> Result<()> {

@@ -28,6 +28,8 @@ checks!("value_waits":
     a_row_that_leaves_a_partial_index,
     a_value_that_is_given_up,
     a_value_that_is_given_up_and_taken_again,
+    given_up_to_copy_and_to_many_rows,
+    values_of_deferrable_constraints,
     a_row_that_is_only_locked_keeps_no_insert_waiting,
 );
 
@@ -456,6 +458,32 @@ fn a_value_that_is_given_up_and_taken_again(a: &Arena) -> Result<()> {
         ensure!(outcome.as_ref().is_err_and(|error| error.state == "23505"), "{end}: {outcome:?}");
     }
     Ok(())
+}
+
+fn given_up_to_copy_and_to_many_rows(a: &Arena) -> Result<()> {
+    accounts(a, "vw_freed")?;
+    for (name, second) in [
+        (1, "COPY vw_freed(name) FROM PROGRAM 'echo 1'"),
+        (9, "INSERT INTO vw_freed(name) SELECT generate_series(100, 9, -1)"),
+    ] {
+        let got = after(a, &format!("DELETE FROM vw_freed WHERE name = '{name}'"), second)?;
+        ensure!(got.is_empty(), "{second}: {got}");
+    }
+    Ok(())
+}
+
+fn values_of_deferrable_constraints(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE vw_later(id serial PRIMARY KEY, n int UNIQUE DEFERRABLE)")?;
+    let (insert, copy) =
+        ("INSERT INTO vw_later(n) VALUES (1)", "COPY vw_later(n) FROM PROGRAM 'echo 1'");
+    for (first, second) in [(insert, copy), (copy, insert)] {
+        are_duplicates(a, &[(first, second)])?;
+        let got = after(a, "DELETE FROM vw_later", second)?;
+        ensure!(got.is_empty(), "{second}: {got}");
+    }
+    a.run(2, "INSERT INTO vw_later(n) VALUES (1), (2)")?;
+    a.run(1, "UPDATE vw_later SET n = 3 - n")?;
+    a.expect("SELECT n FROM vw_later ORDER BY id", "2;1")
 }
 
 fn a_row_that_is_only_locked_keeps_no_insert_waiting(a: &Arena) -> Result<()> {

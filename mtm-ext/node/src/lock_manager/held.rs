@@ -1,6 +1,6 @@
 //! The locks that this node's transactions have: one pool for all, found by their row and listed by their process.
 
-use super::{LockManager, Purpose, Request, Row, Strength};
+use super::{LockManager, Purpose, Request, Row, Span, Strength};
 
 /// So many locks of the pool are kept for each process.
 pub const RESERVED: usize = 256;
@@ -8,6 +8,8 @@ pub const RESERVED: usize = 256;
 pub const SHARED: usize = 200_000;
 /// Up to so many locks of a transaction are looked at for an answer.
 const MOST_LOOKED_AT: u32 = 1024;
+/// So many spans of one key a process may have: they are all looked at for the next one.
+const MOST_SPANS: usize = 256;
 const BUCKETS: usize = 1 << 15;
 /// The end of a list.
 const END: u32 = u32::MAX;
@@ -35,7 +37,7 @@ pub struct Lock {
 impl Lock {
     /// A free place.
     pub const FREE: Self = Self {
-        row: Row { table: 0, key: 0 },
+        row: Row::new(0, 0),
         strength: Strength::KeyShare,
         purpose: Purpose::Check,
         place: 0,
@@ -114,10 +116,32 @@ impl LockManager<'_> {
         (locks.filter(move |lock| lock.row.table == table), strongest.filter(|_| !is_listed))
     }
 
-    /// The locks of all processes on one row.
-    pub(super) fn locks_on(&self, row: Row) -> impl Iterator<Item = &Lock> {
+    /// The locks of all processes with the key of a row, from the newest to the oldest.
+    fn locks_with_key(&self, row: Row) -> impl Iterator<Item = &Lock> {
         let first = self.shared.pool.buckets[bucket(row)];
-        self.list(first, |lock| lock.next).filter(move |lock| lock.row == row)
+        self.list(first, |lock| lock.next).filter(move |lock| lock.row.has_key_of(row))
+    }
+
+    /// Those of them that meet it.
+    pub(super) fn locks_on(&self, row: Row) -> impl Iterator<Item = &Lock> {
+        self.locks_with_key(row).filter(move |lock| lock.row.meets(row))
+    }
+
+    /// Whether the process at `at` can have another span of this row's key.
+    pub(super) fn has_room_beside(&self, at: usize, row: Row) -> bool {
+        let mut own = self.locks_with_key(row).filter(|lock| lock.place as usize == at);
+        row.span == Span::ALL || own.nth(MOST_SPANS - 1).is_none()
+    }
+
+    /// Another process of this node that had a row before the one at `at`, in a way that excludes this one.
+    pub fn rival(&self, at: usize, row: Row, strength: Strength) -> Option<usize> {
+        self.locks_on(row).fold(None, |rival, lock| match lock.place as usize {
+            place if place == at => None,
+            place if lock.purpose > Purpose::Check && lock.strength.excludes(strength) => {
+                Some(place)
+            }
+            _ => rival,
+        })
     }
 
     /// Whether the process at `at` can have another lock, so that `1 / part` of the shared ones are in use at most.

@@ -1,6 +1,6 @@
 //! What nodes say to each other about row locks, and its bytes.
 
-use super::{Purpose, Request, Row, Rows, Search, Strength, Ticket};
+use super::{Purpose, Request, Row, Rows, Search, Span, Strength, Ticket};
 use mtm_core::Gid;
 use mtm_core::wire::{DecodeError, DecodeErrorKind, Reader, Writer};
 
@@ -78,6 +78,8 @@ impl Request {
         self.ticket.encode(w);
         w.u64(self.row.table);
         w.u64(self.row.key);
+        w.u64(self.row.span.first.cast_unsigned());
+        w.u64(self.row.span.last.cast_unsigned());
         w.u8(self.strength as u8);
         w.u8(self.purpose as u8);
         Strength::encode(self.has, w);
@@ -86,7 +88,9 @@ impl Request {
 
     fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let ticket = Ticket::decode(r)?;
-        let row = Row { table: r.u64()?, key: r.u64()? };
+        let (table, key) = (r.u64()?, r.u64()?);
+        let span = Span { first: r.u64()?.cast_signed(), last: r.u64()?.cast_signed() };
+        let row = Row { table, key, span };
         let unknown = r.error(DecodeErrorKind::Unknown("strength of a lock"));
         let strength = Strength::from_number(r.u8()?).ok_or(unknown)?;
         let unknown = r.error(DecodeErrorKind::Unknown("purpose of a lock"));

@@ -9,13 +9,55 @@ pub struct Row {
     pub table: u64,
     /// Of the values by which the row is known, or of others that no second row may have.
     pub key: u64,
+    /// Which part of these values, if an exclusion constraint lets rows share them.
+    pub span: Span,
+}
+
+/// A range of values, by numbers that are in the same order on all nodes. Both ends belong to it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Span {
+    /// The lowest one.
+    pub first: i64,
+    /// The highest one.
+    pub last: i64,
+}
+
+impl Span {
+    /// Every value.
+    pub const ALL: Self = Self { first: i64::MIN, last: i64::MAX };
 }
 
 impl Row {
+    /// All that has this key.
+    #[must_use]
+    pub const fn new(table: u64, key: u64) -> Self {
+        Self { table, key, span: Span::ALL }
+    }
+
+    pub(super) const fn has_key_of(self, other: Self) -> bool {
+        self.table == other.table && self.key == other.key
+    }
+
+    /// Whether both have something in common.
+    #[must_use]
+    pub const fn meets(self, other: Self) -> bool {
+        self.has_key_of(other)
+            && self.span.first <= other.span.last
+            && other.span.first <= self.span.last
+    }
+
+    /// Whether the other one is a part of it.
+    #[must_use]
+    pub const fn covers(self, other: Self) -> bool {
+        self.has_key_of(other)
+            && self.span.first <= other.span.first
+            && other.span.last <= self.span.last
+    }
+
     /// What those have or want who lock a whole table with this name.
     #[must_use]
     pub const fn whole(table: u64) -> Self {
-        Self { table, key: 0 }
+        Self::new(table, 0)
     }
 
     /// Whether it stands for a table.
@@ -115,7 +157,7 @@ impl Request {
                 Purpose::Check => other.purpose == Purpose::Change,
                 _ => other.purpose > Purpose::Check,
             }
-            && self.row == other.row
+            && self.row.meets(other.row)
             && self.strength.excludes(other.strength)
             && !other.has.is_some_and(|has| has.excludes(self.strength))
     }

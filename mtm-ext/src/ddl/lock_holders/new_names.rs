@@ -33,7 +33,7 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
         return;
     }
     // No table has an empty name. So a node that alone creates things asks nobody.
-    let row = Row { table: hash_name(b"", b""), key: name.key() };
+    let row = Row::new(hash_name(b"", b""), name.key());
     if (callbacks().lock_row)(row, (Strength::Update, Purpose::Change), Policy::Wait) != Got::Asked
     {
         return;

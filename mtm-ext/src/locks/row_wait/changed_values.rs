@@ -35,7 +35,7 @@ pub(super) struct Updated {
     slots: Option<[*mut pg_sys::TupleTableSlot; 2]>,
 }
 
-/// Whether a statement sets columns of one of the table's unique indexes.
+/// Whether a statement sets columns of one of the table's unique indexes or exclusion constraints.
 ///
 /// # Safety
 /// `state` is about to update a row of this table.
@@ -51,7 +51,7 @@ unsafe fn sets_unique(
         (0..(*info).ri_NumIndices as usize).any(|at| {
             let index = (*(*info).ri_IndexRelationInfo.add(at)).as_ref();
             index.is_some_and(|index| {
-                index.ii_Unique && {
+                (index.ii_Unique || !index.ii_ExclusionOps.is_null()) && {
                     let read = read_by(index);
                     pg_sys::bms_overlap(read, set) || pg_sys::bms_is_member(member(0), read)
                 }

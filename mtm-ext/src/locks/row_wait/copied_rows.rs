@@ -1,13 +1,14 @@
-//! Rows of COPY FROM: other nodes are asked for each unique value when it comes to its index.
+//! Rows of COPY FROM: other nodes are asked for each value of a unique index or an exclusion constraint when it comes
+//! to its index.
 //!
 //! COPY has neither a plan nor checks of policies. But each process has its own list of an index's functions, in which
 //! ours takes the place of the one that inserts. If the server makes that list anew meanwhile, the votes decide.
 
+use super::entries::{Entry, excludes_rows};
 use super::hashes::IndexHash;
-use super::new_rows::{is_unique, places};
-use super::{Purpose, Row, Strength, callbacks, name_of, unique_values};
+use super::new_rows::places;
+use super::{Strength, callbacks, unique_values};
 use crate::locks::shared_rows;
-use crate::pg::callbacks::Policy;
 use crate::pg::parse::{elements, look_up, oids, tag};
 use crate::pg::{next_hook, sys};
 use crate::transaction::statement_hooks;
@@ -26,8 +27,8 @@ thread_local! {
     static ASKING: Cell<Option<(u32, pg_sys::SubTransactionId)>> = const { Cell::new(None) };
     /// The indexes whose values it asks for.
     static INDEXES: RefCell<Vec<Oid>> = const { RefCell::new(Vec::new()) };
-    /// The server's own function for B-trees.
-    static INSERT: Cell<pg_sys::aminsert_function> = const { Cell::new(None) };
+    /// The server's own function for each kind of index.
+    static INSERTS: RefCell<Vec<(Oid, pg_sys::aminsert_function)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Installs the hook. Only in `_PG_init` under `shared_preload_libraries`.
@@ -142,18 +143,25 @@ unsafe fn watch(
         };
         for relid in oids(pg_sys::RelationGetIndexList(table)) {
             with_relation(relid, |index| {
-                if (*(*index).rd_rel).relam == pg_sys::BTREE_AM_OID
-                    && is_unique(index)
-                    && !places(index, table, named).into_iter().any(is_own)
-                {
+                if excludes_rows(index) && !places(index, table, named).into_iter().any(is_own) {
                     let before = (*(*index).rd_indam).aminsert.replace(insert);
-                    INSERT.set(INSERT.get().or(before));
+                    if original(index).is_none() {
+                        INSERTS.with_borrow_mut(|all| all.push(((*(*index).rd_rel).relam, before)));
+                    }
                     watched.push(relid);
                 }
             });
         }
     }
     watched
+}
+
+/// # Safety
+/// The index is open.
+unsafe fn original(index: pg_sys::Relation) -> pg_sys::aminsert_function {
+    // SAFETY: the caller's promise.
+    let kind = unsafe { (*(*index).rd_rel).relam };
+    INSERTS.with_borrow(|all| all.iter().find(|(of, _)| *of == kind)?.1)
 }
 
 /// A plain frame: errors pass as they are.
@@ -169,10 +177,10 @@ unsafe extern "C-unwind" fn insert(
 ) -> bool {
     // SAFETY: the server's arguments. `watch` has noted its function when it put this one in its place.
     unsafe {
-        if ASKING.get().is_some() && check == IndexUniqueCheck::UNIQUE_CHECK_YES {
+        if ASKING.get().is_some() && check != IndexUniqueCheck::UNIQUE_CHECK_EXISTING {
             lock(table, index, about, values, nulls);
         }
-        INSERT.get().unwrap_unchecked()(
+        original(index).unwrap_unchecked()(
             index,
             values,
             nulls,
@@ -204,13 +212,10 @@ unsafe extern "C-unwind" fn lock(
         let n = (*about).ii_NumIndexKeyAttrs as usize;
         let values = core::slice::from_raw_parts(values, n);
         let nulls = core::slice::from_raw_parts(nulls, n);
-        if nulls.contains(&true) && !(*about).ii_NullsNotDistinct {
-            return;
-        }
-        match IndexHash::new(table, index, &*about).and_then(|hash| hash.of(values, nulls)) {
-            Some(key) => {
-                let row = Row { table: name_of(table), key };
-                (callbacks().lock_row)(row, (Strength::NoKeyUpdate, Purpose::Change), Policy::Wait);
+        match IndexHash::new(table, index, &*about) {
+            Some(hash) => {
+                let entry = Entry { table, index, about: &*about, values, nulls, replaces: None };
+                entry.lock(&hash.of(values, nulls), Strength::NoKeyUpdate, true);
             }
             None => INDEXES.with_borrow_mut(|all| all.retain(|one| *one != (*index).rd_id)),
         }

@@ -1,20 +1,33 @@
 //! The hashes by which nodes know tables, rows and values of unique indexes.
 //!
-//! A value of a table's key has the name of the row, as for an UPDATE; others are named after their index.
+//! A value of a table's key has the name of the row, as for an UPDATE; others are named after their index. Of an exclusion
+//! constraint the columns that must be equal are hashed, and one that must not overlap gives the [`super::spans`].
 
+use super::spans::Ranges;
 use crate::pg::catalog::key_index;
 use crate::pg::parse::elements;
 use crate::pg::shmem;
 use core::cell::RefCell;
 use core::ffi::{CStr, c_int};
 use core::sync::atomic::Ordering;
+use mtm_node::lock_manager::{Row, Span};
 use pgrx::IntoDatum;
 use pgrx::pg_sys::{self, Oid};
 use std::collections::BTreeMap;
 
-/// How a column's values are hashed: by which function, and under which collation.
-pub(super) type Hashed = (*mut pg_sys::FmgrInfo, Oid);
+/// How a column's values are hashed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Hashed {
+    /// By this function, under this collation.
+    Function(*mut pg_sys::FmgrInfo, Oid),
+    /// By their bytes, since their type has no function. Equal values with other bytes meet at the votes.
+    Bytes { length: i16, by_value: bool },
+}
 
+/// The names of an entry of an index. Only a multirange has several.
+pub(super) type Names = smallvec::SmallVec<[Row; 1]>;
+
+const EQUALITY: c_int = pg_sys::TYPECACHE_EQ_OPR as c_int;
 /// Of so many names a session remembers the hash.
 const MOST_HASHES: usize = 1024;
 
@@ -27,16 +40,33 @@ thread_local! {
 ///
 /// # Safety
 /// The value is one of this column.
-pub(super) unsafe fn add_value(
-    before: u64,
-    (function, collation): Hashed,
-    value: Option<pg_sys::Datum>,
-) -> u64 {
-    let hash = value.map_or(0, |value| {
-        let seed = pg_sys::Datum::from(0u64);
-        // SAFETY: the caller's promise; an entry of the type cache.
-        unsafe { pg_sys::FunctionCall2Coll(function, collation, value, seed) }.value() as u64
+pub(super) unsafe fn add_value(before: u64, how: Hashed, value: Option<pg_sys::Datum>) -> u64 {
+    // SAFETY: the caller's promise; the function is that of an entry of the type cache.
+    let hash = value.map_or(0, |value| unsafe {
+        match how {
+            Hashed::Function(function, collation) => {
+                pg_sys::FunctionCall2Coll(function, collation, value, 0u64.into()).value() as u64
+            }
+            // What lies beyond its length is not a part of it.
+            Hashed::Bytes { length, by_value: true } => {
+                value.value() as u64 & u64::MAX >> (64 - 8 * length)
+            }
+            Hashed::Bytes { length: -1, .. } => {
+                let hash = pg_sys::hashvarlenaextended;
+                let hash = pgrx::direct_function_call(hash, &[Some(value), 0i64.into_datum()]);
+                hash.map_or(0, i64::cast_unsigned)
+            }
+            Hashed::Bytes { length, .. } => {
+                let bytes =
+                    core::slice::from_raw_parts(value.cast_mut_ptr::<u8>(), length as usize);
+                bytes.iter().fold(0, |hash, byte| mix(hash, (*byte).into()))
+            }
+        }
     });
+    mix(before, hash)
+}
+
+const fn mix(before: u64, hash: u64) -> u64 {
     (before.rotate_left(5) ^ hash).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
@@ -87,8 +117,22 @@ pub(super) unsafe fn hashed(of: Oid, collation: Oid) -> Option<Hashed> {
         let known = pg_sys::lookup_type_cache(of, flags).as_mut()?;
         let function = &raw mut known.hash_extended_proc_finfo;
         // An enum's hash is that of its values' OIDs, which are the same on all nodes (specs/adr/0301).
-        ((*function).fn_oid != pg_sys::InvalidOid).then_some((function, collation))
+        if (*function).fn_oid != pg_sys::InvalidOid {
+            return Some(Hashed::Function(function, collation));
+        }
+        // Arrays, rows and ranges have the numbers of types in them, which differ between nodes.
+        let base = pg_sys::getBaseType(of);
+        let is_plain = pg_sys::get_typtype(base) as u8 == pg_sys::TYPTYPE_BASE
+            && pg_sys::get_element_type(base) == pg_sys::InvalidOid;
+        is_plain.then_some(Hashed::Bytes { length: known.typlen, by_value: known.typbyval })
     }
+}
+
+/// What a column of an index adds to the names of its entries.
+#[derive(Clone, Copy, Debug)]
+enum Column {
+    Equal(Hashed),
+    Overlaps(Ranges),
 }
 
 /// How the values of an index are hashed.
@@ -96,12 +140,13 @@ pub(super) unsafe fn hashed(of: Oid, collation: Oid) -> Option<Hashed> {
 pub(super) struct IndexHash {
     /// What tells its values from those of other indexes; 0 for the table's key.
     pub(super) name: u64,
-    columns: Vec<Hashed>,
+    table: u64,
+    columns: Vec<Column>,
     equal_nulls: bool,
 }
 
 impl IndexHash {
-    /// `None` if one of its columns cannot be hashed.
+    /// `None` if names cannot tell which of its entries meet: nobody is to wait for one that is not in his way.
     ///
     /// # Safety
     /// The index is open, and one of this open table.
@@ -110,7 +155,9 @@ impl IndexHash {
         index: pg_sys::Relation,
         about: &pg_sys::IndexInfo,
     ) -> Option<Self> {
-        // SAFETY: the caller's promise: there is an expression for each 0, and a collation for each column.
+        let excludes = !about.ii_ExclusionOps.is_null();
+        // SAFETY: the caller's promise: there is an expression for each 0, and a collation for each column. An exclusion
+        // constraint has an operator for each, with its function.
         unsafe {
             let mut expressions = elements::<pg_sys::Node>(about.ii_Expressions).into_iter();
             let numbers = &about.ii_IndexAttrNumbers[..about.ii_NumIndexKeyAttrs as usize];
@@ -119,29 +166,43 @@ impl IndexHash {
                     0 => pg_sys::exprType(expressions.next()?),
                     _ => pg_sys::get_atttype((*relation).rd_id, *number),
                 };
-                hashed(of, *(*index).rd_indcollation.add(at))
+                let equals = || (*pg_sys::lookup_type_cache(of, EQUALITY)).eq_opr;
+                match excludes && *about.ii_ExclusionOps.add(at) != equals() {
+                    true => Ranges::new(of, *about.ii_ExclusionProcs.add(at)).map(Column::Overlaps),
+                    false => hashed(of, *(*index).rd_indcollation.add(at)).map(Column::Equal),
+                }
             };
-            Some(Self {
-                name: if (*index).rd_id == key_index(relation) { 0 } else { name_of(index) },
-                columns: numbers.iter().enumerate().map(column).collect::<Option<_>>()?,
+            let columns: Vec<_> = numbers.iter().enumerate().map(column).collect::<Option<_>>()?;
+            let ranges = columns.iter().filter(|one| matches!(one, Column::Overlaps(_))).count();
+            let is_key = !excludes && (*index).rd_id == key_index(relation);
+            (ranges <= 1).then(|| Self {
+                name: if is_key { 0 } else { name_of(index) },
+                table: name_of(relation),
+                columns,
                 equal_nulls: about.ii_NullsNotDistinct,
             })
         }
     }
 
-    /// `None` if these values meet no others.
+    /// The names of these values; none if they meet no others.
     ///
     /// # Safety
     /// They are those of an entry of the index.
-    pub(super) unsafe fn of(&self, values: &[pg_sys::Datum], nulls: &[bool]) -> Option<u64> {
-        let mut key = self.name;
+    pub(super) unsafe fn of(&self, values: &[pg_sys::Datum], nulls: &[bool]) -> Names {
+        let (mut key, mut spans) = (self.name, None);
         for ((column, value), null) in self.columns.iter().zip(values).zip(nulls) {
-            if *null && !self.equal_nulls {
-                return None;
-            }
             // SAFETY: the caller's promise.
-            key = unsafe { add_value(key, *column, (!null).then_some(*value)) };
+            unsafe {
+                match (*column, (!null).then_some(*value)) {
+                    (Column::Equal(how), value) if !null || self.equal_nulls => {
+                        key = add_value(key, how, value);
+                    }
+                    (Column::Overlaps(ranges), Some(value)) => spans = Some(ranges.spans(value)),
+                    _ => return Names::new(),
+                }
+            }
         }
-        Some(key)
+        let spans = spans.as_deref().unwrap_or(&[Span::ALL]);
+        spans.iter().map(|span| Row { table: self.table, key, span: *span }).collect()
     }
 }

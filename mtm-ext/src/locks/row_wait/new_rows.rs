@@ -1,10 +1,12 @@
-//! Rows that are about to be inserted: other nodes are asked for their values of unique indexes first.
+//! Rows that are about to be inserted: other nodes are asked for their values of unique indexes and exclusion
+//! constraints first.
 //!
 //! The plan tells which table gets a row, and [`check_options`] what has become of it when it is stored.
 
-use super::hashes::IndexHash;
+use super::entries::{Entry, excludes_rows};
+use super::hashes::{IndexHash, Names};
 use super::{
-    Purpose, Row, Strength, callbacks, changed_values, check_options, compat, name_of, row_at,
+    Purpose, Strength, callbacks, changed_values, check_options, compat, optimistic, row_at,
     sets_no_key, unique_values, with_watched,
 };
 use crate::locks::shared_rows;
@@ -15,6 +17,7 @@ use pgrx::pg_sys::{self, OnConflictAction, WCOKind};
 
 /// After so many rows with nothing to ask for, no partition is expected to have an index of its own.
 const MOST_UNASKED: u32 = 128;
+const MOST_COLUMNS: usize = pg_sys::INDEX_MAX_KEYS as usize;
 
 /// Where a new row comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +41,7 @@ impl Source {
     }
 }
 
-/// A unique index.
+/// A unique index, or that of an exclusion constraint.
 #[derive(Debug)]
 struct Unique {
     /// Its place among the table's open indexes.
@@ -51,12 +54,13 @@ struct Unique {
 pub(super) struct Target {
     info: *mut pg_sys::ResultRelInfo,
     source: Source,
-    name: u64,
     /// Indexes of its ON CONFLICT.
     arbiters: Vec<Unique>,
     others: Vec<Unique>,
     /// Whether it has to be known if there is a row that the new one meets.
     looks: bool,
+    /// Whether its constraints are checked once more, before an index's expression can fail for what they forbid.
+    checks_first: bool,
     /// How the new row is locked.
     new: Strength,
     /// How a row is locked that it meets.
@@ -91,18 +95,11 @@ unsafe fn has_asked_index(state: *mut pg_sys::ModifyTableState) -> bool {
         oids(pg_sys::RelationGetIndexList(relation)).into_iter().any(|index| {
             let index = pg_sys::index_open(index, lock);
             let meets =
-                is_unique(index) && !gets_own_values(state, Source::Insert, relation, index);
+                excludes_rows(index) && !gets_own_values(state, Source::Insert, relation, index);
             pg_sys::index_close(index, lock);
             meets
         })
     }
-}
-
-/// # Safety
-/// The index is open.
-pub(super) unsafe fn is_unique(index: pg_sys::Relation) -> bool {
-    // SAFETY: the caller's promise.
-    unsafe { (*(*index).rd_index).indisunique && !(*(*index).rd_index).indisexclusion }
 }
 
 /// # Safety
@@ -343,8 +340,13 @@ impl Target {
                 && others.is_empty();
             let looks = (action == ONCONFLICT_NOTHING || action == ONCONFLICT_UPDATE && !key_only)
                 && (*info).ri_NumIndices > 0;
-            let name = name_of((*info).ri_RelationDesc);
-            Self { info, source, name, arbiters, others, looks, new, met }
+            let is_computed =
+                |unique: &Unique| is_computed(&**(*info).ri_IndexRelationInfo.add(unique.at));
+            let relation = (*info).ri_RelationDesc;
+            let checks_first = !(*(*relation).rd_att).constr.is_null()
+                && arbiters.iter().chain(&others).any(is_computed)
+                && !optimistic::checks_call_functions(relation);
+            Self { info, source, arbiters, others, looks, checks_first, new, met }
         }
     }
 
@@ -369,6 +371,9 @@ impl Target {
                 (OnConflictAction::ONCONFLICT_UPDATE, Source::Insert) => {}
                 (OnConflictAction::ONCONFLICT_UPDATE, _) => return Got::Row,
                 _ => return Got::Enough,
+            }
+            if self.checks_first {
+                pg_sys::ExecConstraints(info, new, estate);
             }
             let lock_values = |indexes| self.lock_values(indexes, state, new);
             if !self.looks {
@@ -442,20 +447,7 @@ impl Target {
                 continue;
             }
             // SAFETY: the caller's promise.
-            let name = |slot| unsafe { self.name_in(index, (*state).ps.state, slot) };
-            let Some(row) = name(new).filter(|row| old.and_then(name) != Some(*row)) else {
-                continue;
-            };
-            let lock = |policy| (callbacks().lock_row)(row, (self.new, Purpose::Change), policy);
-            // What an index of ON CONFLICT meets has been looked for.
-            let is_arbiter = self.arbiters.iter().any(|arbiter| arbiter.at == index.at);
-            let got = match lock(if is_arbiter { Policy::Wait } else { Policy::Unasked }) {
-                // SAFETY: the caller's promise.
-                Got::Busy if unsafe { self.stays_taken(index, state, new) } => return Got::Asked,
-                Got::Busy => lock(Policy::Wait),
-                got => got,
-            };
-            match got {
+            match unsafe { self.lock_entry(index, (*state).ps.state, new) } {
                 Got::Row => {}
                 Got::Enough => return Got::Enough,
                 asked => all = asked,
@@ -464,58 +456,49 @@ impl Target {
         all
     }
 
-    /// Whether another row has the new one's values of an index, also when whoever is changing it has ended: then the server
-    /// refuses the new one. They are not locked meanwhile, since he may want them again.
-    ///
     /// # Safety
     /// As [`Self::ask`].
-    unsafe fn stays_taken(
+    unsafe fn lock_entry(
         &self,
         unique: &Unique,
-        state: *mut pg_sys::ModifyTableState,
+        estate: *mut pg_sys::EState,
         new: *mut pg_sys::TupleTableSlot,
-    ) -> bool {
-        // SAFETY: the caller's promise. The index is prepared as for ON CONFLICT, which takes only such ones, and keeps
-        // that as long as the query runs. The row that is met has just been found.
+    ) -> Got {
+        // SAFETY: the caller's promise; the index has this place, and the old row's slot knows that row's.
         unsafe {
-            let (estate, info) = ((*state).ps.state, self.info);
-            let index = *(*info).ri_IndexRelationDescs.add(unique.at);
-            let about = *(*info).ri_IndexRelationInfo.add(unique.at);
-            if (*(*index).rd_rel).relam != pg_sys::BTREE_AM_OID
-                || !(*(*index).rd_index).indimmediate
-                || !(*about).ii_ReadyForInserts
-            {
-                return false;
+            let old = self.source.old();
+            let Some((values, nulls)) = self.entry(unique, estate, new) else { return Got::Row };
+            let mut names = unique.hash.of(&values, &nulls);
+            if !names.is_empty() {
+                let before = old.and_then(|old| self.entry(unique, estate, old));
+                let had = before
+                    .map_or_else(Names::new, |(values, nulls)| unique.hash.of(&values, &nulls));
+                names.retain(|name| !had.iter().any(|had| had.covers(*name)));
             }
-            if (*about).ii_UniqueOps.is_null() {
-                let before = pg_sys::MemoryContextSwitchTo((*estate).es_query_cxt);
-                pg_sys::BuildSpeculativeIndexInfo(index, about);
-                pg_sys::MemoryContextSwitchTo(before);
-            }
-            let only = pg_sys::lappend_oid(core::ptr::null_mut(), (*index).rd_id);
-            let met = || compat::conflicting_row(info, new, estate, only);
-            let Some(mut place) = met() else { return false };
-            let place = pg_sys::Datum::from(&raw mut place);
-            if let Some(row) = row_at((*state).ps.lefttree, (*info).ri_RelationDesc, place) {
-                let had = (callbacks().rows_locked)();
-                (callbacks().lock_row)(row, (Strength::Share, Purpose::Check), Policy::Wait);
-                (callbacks().free_rows)(had);
-            }
-            met().is_some()
+            let entry = Entry {
+                table: (*self.info).ri_RelationDesc,
+                index: *(*self.info).ri_IndexRelationDescs.add(unique.at),
+                about: &**(*self.info).ri_IndexRelationInfo.add(unique.at),
+                values: &values,
+                nulls: &nulls,
+                replaces: old.map(|old| (*old).tts_tid),
+            };
+            // What an index of ON CONFLICT meets has been looked for.
+            let is_arbiter = self.arbiters.iter().any(|arbiter| arbiter.at == unique.at);
+            entry.lock(&names, self.new, !is_arbiter)
         }
     }
 
-    /// The name of a row's values in an index; `None` if they meet no others there.
+    /// A row's values in an index, and which are null; `None` if it is not in there.
     ///
     /// # Safety
     /// As [`Self::ask`].
-    unsafe fn name_in(
+    unsafe fn entry(
         &self,
         unique: &Unique,
         estate: *mut pg_sys::EState,
         slot: *mut pg_sys::TupleTableSlot,
-    ) -> Option<Row> {
-        const MOST: usize = pg_sys::INDEX_MAX_KEYS as usize;
+    ) -> Option<([pg_sys::Datum; MOST_COLUMNS], [bool; MOST_COLUMNS])> {
         // SAFETY: the caller's promise; expressions are about the row in their context. What is prepared for them
         // stays with the index, where the server looks for it.
         unsafe {
@@ -531,10 +514,11 @@ impl Target {
                     return None;
                 }
             }
-            let (mut values, mut nulls) = ([pg_sys::Datum::from(0); MOST], [false; MOST]);
+            let (mut values, mut nulls) =
+                ([pg_sys::Datum::from(0); MOST_COLUMNS], [false; MOST_COLUMNS]);
             let (to, null) = (values.as_mut_ptr(), nulls.as_mut_ptr());
             pg_sys::FormIndexDatum(index, slot, estate, to, null);
-            Some(Row { table: self.name, key: unique.hash.of(&values, &nulls)? })
+            Some((values, nulls))
         }
     }
 }
@@ -554,7 +538,7 @@ unsafe fn asked_indexes(
         let unique = |at: usize| {
             let index = *(*info).ri_IndexRelationDescs.add(at);
             if index.is_null()
-                || !is_unique(index)
+                || !excludes_rows(index)
                 || gets_own_values(state, source, relation, index)
             {
                 return None;
@@ -568,7 +552,7 @@ unsafe fn asked_indexes(
     }
 }
 
-/// Whether a table has a unique index with a predicate or an expression.
+/// Whether a table has an exclusion constraint, or a unique index with a predicate or an expression.
 ///
 /// # Safety
 /// Its indexes are open.
@@ -577,8 +561,10 @@ unsafe fn has_computed_index(info: *mut pg_sys::ResultRelInfo) -> bool {
     unsafe {
         (0..(*info).ri_NumIndices as usize)
             .filter_map(|at| (*(*info).ri_IndexRelationInfo.add(at)).as_ref())
-            .any(|index| {
-                index.ii_Unique && !(index.ii_Predicate.is_null() && index.ii_Expressions.is_null())
-            })
+            .any(|index| index.ii_Unique && is_computed(index) || !index.ii_ExclusionOps.is_null())
     }
+}
+
+const fn is_computed(index: &pg_sys::IndexInfo) -> bool {
+    !index.ii_Predicate.is_null() || !index.ii_Expressions.is_null()
 }

@@ -59,7 +59,7 @@ unsafe fn sets_foreign_key(table: pg_sys::Relation, set: *const pg_sys::Bitmapse
 ///
 /// # Safety
 /// The table is open.
-unsafe fn checks_call_functions(table: pg_sys::Relation) -> bool {
+pub(super) unsafe fn checks_call_functions(table: pg_sys::Relation) -> bool {
     // SAFETY: the caller's promise; it has so many checks. What is made here lives as long as the query.
     unsafe {
         let Some(all) = (*(*table).rd_att).constr.as_ref() else { return false };

@@ -1,0 +1,145 @@
+//! The names that rows have on all nodes.
+
+use super::hashes::{Hashed, add_value, hashed, name_of};
+use crate::pg::catalog::key_index;
+use crate::pg::compat;
+use crate::pg::parse::oids;
+use core::ffi::c_int;
+use mtm_node::lock_manager::Row;
+use pgrx::pg_sys::{self, Oid};
+
+/// How rows of a table are known.
+#[derive(Debug)]
+pub(super) struct Table {
+    pub(super) relid: Oid,
+    name: u64,
+    /// Columns of its key, or all that can be hashed if it has none. Empty if its rows have no names.
+    key: Vec<(i16, Hashed)>,
+    /// Whether it has none: then each change gives a row another name.
+    pub(super) is_keyless: bool,
+    /// A unique index of such a table, with its name. A row that has no null there is known by that alone.
+    unique: Option<(u64, Vec<(i16, Hashed)>)>,
+}
+
+impl Table {
+    /// # Safety
+    /// The table is open.
+    pub(super) unsafe fn describe(relation: pg_sys::Relation) -> Self {
+        // SAFETY: the caller's promise.
+        unsafe {
+            let (relid, name) = ((*relation).rd_id, name_of(relation));
+            let index = key_index(relation);
+            let is_keyless = index == pg_sys::InvalidOid;
+            let (key, unique) = match is_keyless {
+                true => (all_of(relation), unique_of(relation)),
+                false => (columns_of(relation, index).unwrap_or_default(), None),
+            };
+            Self { relid, name, key, is_keyless, unique }
+        }
+    }
+
+    /// `None` if its rows have no names.
+    ///
+    /// # Safety
+    /// The slot has one of its rows.
+    pub(super) unsafe fn name(&self, slot: *mut pg_sys::TupleTableSlot) -> Option<Row> {
+        if self.key.is_empty() {
+            return None;
+        }
+        // SAFETY: the caller's promise; a key's columns are among the row's.
+        unsafe {
+            pg_sys::slot_getallattrs(slot);
+            let is_whole = |columns: &[(i16, Hashed)]| {
+                columns.iter().all(|(number, _)| hidden(slot, i32::from(*number)).is_some())
+            };
+            let (mut key, columns) = match &self.unique {
+                Some((name, columns)) if is_whole(columns) => (*name, columns),
+                _ => (0, &self.key),
+            };
+            for (number, column) in columns {
+                key = add_value(key, *column, hidden(slot, i32::from(*number)));
+            }
+            Some(Row::new(self.name, key))
+        }
+    }
+}
+
+/// The value of a column, `None` if it is null. The plan hands over some beside those of the row.
+///
+/// # Safety
+/// All attributes of the slot are there.
+pub(super) unsafe fn hidden(
+    slot: *mut pg_sys::TupleTableSlot,
+    number: i32,
+) -> Option<pg_sys::Datum> {
+    let at = usize::try_from(number).ok()?.checked_sub(1)?;
+    // SAFETY: the caller's promise; numbers of the plan are within the slot.
+    unsafe { (!*(*slot).tts_isnull.add(at)).then(|| *(*slot).tts_values.add(at)) }
+}
+
+/// The columns of a table whose types hash their values, or all that can be hashed if there is none: bytes may differ
+/// between nodes.
+///
+/// # Safety
+/// The table is open.
+unsafe fn all_of(relation: pg_sys::Relation) -> Vec<(i16, Hashed)> {
+    // SAFETY: the caller's promise; the types of its columns exist.
+    unsafe {
+        let columns = compat::columns(relation).into_iter().filter(|column| !column.attisdropped);
+        let (by_function, by_bytes): (Vec<_>, Vec<_>) = columns
+            .filter_map(|column| {
+                Some((column.attnum, hashed(column.atttypid, column.attcollation)?))
+            })
+            .partition(|(_, how)| matches!(how, Hashed::Function(..)));
+        if by_function.is_empty() { by_bytes } else { by_function }
+    }
+}
+
+/// One of the indexes to which foreign keys can refer, with its name: the same one on all nodes.
+///
+/// # Safety
+/// The table is open.
+unsafe fn unique_of(relation: pg_sys::Relation) -> Option<(u64, Vec<(i16, Hashed)>)> {
+    let lock = pg_sys::AccessShareLock as c_int;
+    // SAFETY: the caller's promise; each index is closed again.
+    unsafe {
+        let named = |relid: Oid| {
+            let index = pg_sys::index_open(relid, lock);
+            let form = &*(*index).rd_index;
+            let is_plain = form.indisunique
+                && form.indisvalid
+                && form.indimmediate
+                && !form.indisexclusion
+                && pg_sys::RelationGetIndexExpressions(index).is_null()
+                && pg_sys::RelationGetIndexPredicate(index).is_null();
+            let name = is_plain.then(|| name_of(index));
+            pg_sys::index_close(index, lock);
+            Some((name?, columns_of(relation, relid)?))
+        };
+        let all = oids(pg_sys::RelationGetIndexList(relation)).into_iter();
+        all.filter_map(named).min_by_key(|(name, _)| *name)
+    }
+}
+
+/// The columns of an index; `None` if one of them cannot be hashed.
+///
+/// # Safety
+/// The table is open, and has this index, which has no expressions.
+unsafe fn columns_of(relation: pg_sys::Relation, index: Oid) -> Option<Vec<(i16, Hashed)>> {
+    let lock = pg_sys::AccessShareLock as c_int;
+    // SAFETY: the caller's promise; an index has as many collations as columns.
+    unsafe {
+        let index = pg_sys::index_open(index, lock);
+        let form = &*(*index).rd_index;
+        let columns = form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs()));
+        let collation = |at: usize| *(*index).rd_indcollation.add(at);
+        let columns: Vec<_> =
+            columns.iter().enumerate().map(|(at, number)| (*number, collation(at))).collect();
+        pg_sys::index_close(index, lock);
+        let key = columns.into_iter().map(|(number, collation)| {
+            let of = pg_sys::get_atttype((*relation).rd_id, number);
+            Some((number, hashed(of, collation)?))
+        });
+        key.collect()
+    }
+}

@@ -22,6 +22,7 @@ pub mod index_state;
 pub mod inheritance;
 pub mod lock_queue;
 pub mod lockwait;
+pub mod memory;
 pub mod next_hook;
 pub mod parse;
 pub mod pipe;

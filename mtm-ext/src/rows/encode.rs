@@ -10,9 +10,10 @@ use pgrx::{PgTryBuilder, pg_sys, varlena};
 
 use super::composite;
 use super::invalidation::may_be_stale;
-use super::send_plan::{How, Identity, SendColumn, SendPlan, memory_context};
+use super::send_plan::{How, Identity, SendColumn, SendPlan};
 use crate::guc;
 use crate::pg::compat;
+use crate::pg::memory::memory_context;
 use mtm_node::protocol::Protocol;
 
 /// In the header of a deleted row: it moves to another partition. No stored row has both of these bits, which are

@@ -4,9 +4,9 @@ use pgrx::pg_sys;
 
 use super::check::{Rule, rules};
 use super::find::Finder;
-use super::send_plan::memory_context;
 use super::target::Target;
 use crate::pg::compat;
+use crate::pg::memory::memory_context;
 use crate::pg::rights::User;
 use crate::rows::function_rights::Settings;
 

@@ -10,6 +10,7 @@ use super::composite;
 use super::encode::Settings;
 use super::invalidation::Stamp;
 use super::types::{self, Shape, TypeName};
+use crate::pg::memory::memory_context;
 
 /// What is done to a value of one column.
 pub(super) enum How {
@@ -294,24 +295,4 @@ pub(super) unsafe fn function_info(
     // SAFETY: the caller's promise.
     unsafe { pg_sys::fmgr_info_cxt(function, &mut info, context) }
     info
-}
-
-/// A small memory context.
-///
-/// # Safety
-/// `parent` is live.
-pub(super) unsafe fn memory_context(
-    parent: pg_sys::MemoryContext,
-    name: &'static CStr,
-) -> pg_sys::MemoryContext {
-    // SAFETY: the name is static, as the allocator wants it.
-    unsafe {
-        pg_sys::AllocSetContextCreateInternal(
-            parent,
-            name.as_ptr(),
-            pg_sys::ALLOCSET_SMALL_MINSIZE as usize,
-            pg_sys::ALLOCSET_SMALL_INITSIZE as usize,
-            pg_sys::ALLOCSET_DEFAULT_MAXSIZE as usize,
-        )
-    }
 }

@@ -9,10 +9,11 @@ use super::domains::{Domains, reading};
 use super::error;
 use super::invalidation::Stamp;
 use super::object_names::Named;
-use super::send_plan::{function_info, memory_context};
+use super::send_plan::function_info;
 use super::type_modifiers::Modifiers;
 use super::types::{self, Shape, TypeName};
 use crate::pg::compat;
+use crate::pg::memory::memory_context;
 use crate::pg::parse::oids;
 
 /// How one column's values become values here.

@@ -272,7 +272,7 @@ pub(super) unsafe fn with_texts<const N: usize, R>(
     // SAFETY: an ERROR removes the new context with the one above it.
     unsafe {
         let own =
-            super::send_plan::memory_context(pg_sys::CurrentMemoryContext, c"multimaster texts");
+            crate::pg::memory::memory_context(pg_sys::CurrentMemoryContext, c"multimaster texts");
         let before = pg_sys::MemoryContextSwitchTo(own);
         let answer = read(values.map(|value| text(typid, value)));
         pg_sys::MemoryContextSwitchTo(before);

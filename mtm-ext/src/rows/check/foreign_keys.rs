@@ -180,7 +180,7 @@ impl Reader {
         // SAFETY: memory and slot are the transaction's.
         unsafe {
             let parent = pg_sys::CurrentMemoryContext;
-            let row = crate::rows::send_plan::memory_context(parent, c"mtm check row");
+            let row = crate::pg::memory::memory_context(parent, c"mtm check row");
             let slot = pg_sys::table_slot_create(rel, core::ptr::null_mut());
             let before = pg_sys::MemoryContextSwitchTo(row);
             Self { rel, slot, row, before }

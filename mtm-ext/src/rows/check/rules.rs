@@ -2,8 +2,8 @@
 
 use pgrx::pg_sys::{self, Oid};
 
+use crate::pg::memory::memory_context;
 use crate::rows::function_rights;
-use crate::rows::send_plan::memory_context;
 
 /// A check that some changes of a table's rows need.
 pub(in crate::rows) struct Rule {

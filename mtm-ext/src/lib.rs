@@ -50,7 +50,6 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     ended: hook::commit::ended,
     locks_rows: hook::row_locks::are_on,
     lock_row: hook::row_locks::lock,
-    await_rival: hook::row_locks::await_rival,
     search_users: hook::deadlocks::search_users,
     rows_locked: hook::row_locks::count,
     takes_values: hook::row_locks::takes_values,

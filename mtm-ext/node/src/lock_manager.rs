@@ -84,6 +84,8 @@ impl Searches {
 /// How many requests of other nodes are remembered until they can be answered. Who is not remembered asks
 /// again.
 pub const MOST_WAITING: usize = 1024;
+/// So many spans of one key a process may have: they are all looked at for the next one.
+const MOST_SPANS: usize = 256;
 /// For how many tables rights are kept.
 const TABLES: usize = 1024;
 /// A way to lock rows of a table that was not used for so long keeps nobody asking, in microseconds.
@@ -120,11 +122,11 @@ impl Wanted {
     }
 
     /// Whether another request need not wait for this one, since it goes with the locks that this one waits for.
-    /// Locks of tables stand in line.
+    /// Or since it may be the one that this one waits for, with another span. Locks of tables stand in line.
     fn is_passed_by(&self, other: &Request) -> bool {
         self.request.comes_before(other)
             && !other.row.is_whole()
-            && self.behind.is_some_and(|held| !held.excludes(other.strength))
+            && self.behind.is_some_and(|held| other.has_spans || !held.excludes(other.strength))
     }
 }
 
@@ -351,7 +353,8 @@ impl LockManager<'_> {
         let missing = others.difference(table.free[strength as usize]).without(self.me);
         let loans = &self.places[at].loans;
         let asks = !missing.difference(loans.lenders(row, strength)).is_empty();
-        if !self.has_room(at, 1) || !self.has_room_beside(at, row) || asks && !loans.may_ask(1) {
+        let beside = self.spans_beside(at, row);
+        if !self.has_room(at, 1) || beside >= MOST_SPANS || asks && !loans.may_ask(1) {
             return Wish::TooMany;
         }
         self.places[at].loans.count_row();
@@ -360,7 +363,8 @@ impl LockManager<'_> {
             return Wish::Has;
         }
         let is_batch = self.places[at].loans.ask(row, strength);
-        let request = Request { ticket: self.ticket(at), row, strength, purpose, has, is_batch };
+        let (ticket, has_spans) = (self.ticket(at), beside > 0);
+        let request = Request { ticket, row, strength, purpose, has, has_spans, is_batch };
         self.places[at].wanted = Some(Wanted::new(request, missing, others));
         Wish::Asks(request, missing)
     }
@@ -445,7 +449,9 @@ impl LockManager<'_> {
         passed.sort_unstable_by_key(|wanted| wanted.request.ticket);
         let renew = |Wanted { request, others, .. }| {
             let at = request.ticket.place as usize;
-            let request = Request { ticket: self.ticket(at), is_batch: false, ..request };
+            // Or two who wait would pass each other for ever.
+            let request =
+                Request { ticket: self.ticket(at), has_spans: false, is_batch: false, ..request };
             let free = self.shared.table(request.row.table).free[request.strength as usize];
             let missing = others.difference(free).without(self.me);
             self.places[at].wanted = Some(Wanted::new(request, missing, others));

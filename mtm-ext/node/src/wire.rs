@@ -288,6 +288,7 @@ mod tests {
             strength: Strength::NoKeyUpdate,
             purpose,
             has,
+            has_spans: xid.0 % 11 < 5,
             is_batch: xid.0 % 7 < 3,
         };
         let search = Search { victim: ticket, number: parts.which, hops: 7 };

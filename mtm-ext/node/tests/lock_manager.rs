@@ -473,16 +473,15 @@ fn ranges_wait_only_for_those_that_they_overlap() {
 }
 
 #[test]
-fn a_rival_is_who_had_the_row_first_on_the_same_node() {
-    use Strength::{NoKeyUpdate, Share};
-    let (mut world, row) = (World::new(1, 2, 1, false), Row::new(7, 1));
-    let mut rival = |at, strength| {
-        let wish = world.want(0, at, row, strength);
-        assert!(world.gets(0, at, wish));
-        world.manager(0).rival(at, row, strength)
+fn who_is_waited_for_gets_another_range_first() {
+    let range = |first, last| Row { table: 7, key: 1, span: Span { first, last } };
+    let mut world = World::new(1, 2, 1, false);
+    let mut gets = |node, at, row| {
+        let wish = world.want(node, at, row, Strength::NoKeyUpdate);
+        world.gets(node, at, wish)
     };
-    assert_eq!([rival(0, Share), rival(1, Share), rival(2, NoKeyUpdate)], [None, None, Some(0)]);
-    assert_eq!(rival(0, NoKeyUpdate), None, "it waits for one who waits for it");
+    assert!(gets(0, 0, range(1, 4)) && !gets(1, 0, range(4, 8)));
+    assert!(gets(0, 0, range(6, 6)), "it waits for one who waits for it");
 }
 
 #[test]

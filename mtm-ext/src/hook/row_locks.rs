@@ -59,20 +59,6 @@ pub fn lock(row: Row, (strength, purpose): (Strength, Purpose), policy: Policy) 
     }
 }
 
-/// Waits for a session of this node that had locked a row before this one, after `free` has given the row up. Whether there
-/// was one.
-pub fn await_rival(row: Row, strength: Strength, free: &mut dyn FnMut()) -> bool {
-    // Its locks are freed before it begins another transaction.
-    let rival = shmem::row_locks(|locks| {
-        let at = locks.rival(proc::my_procno() as usize, row, strength)?;
-        Some(lockwait::Transaction::of(at as proc::ProcNo))
-    });
-    let Some(rival) = rival else { return false };
-    free();
-    rival.wait();
-    true
-}
-
 struct Wait {
     request: Request,
     policy: Policy,

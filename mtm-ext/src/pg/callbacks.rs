@@ -40,9 +40,6 @@ pub struct Callbacks {
     pub locks_rows: fn() -> bool,
     /// Locks a row on all nodes.
     pub lock_row: fn(Row, (Strength, Purpose), Policy) -> Got,
-    /// If another session of this node had locked the row before this one: calls the function, waits for the end of that
-    /// one's transaction, and says so.
-    pub await_rival: fn(Row, Strength, &mut dyn FnMut()) -> bool,
     /// This session has waited long for its proxies: searches for a deadlock.
     pub search_users: fn(),
     /// How many rows this session's transaction has locked.

@@ -83,35 +83,6 @@ pub fn wait_for_transaction(xid: pg_sys::TransactionId) {
     unsafe { pg_sys::XactLockTableWait(xid, none, none.cast(), pg_sys::XLTW_Oper::XLTW_None) };
 }
 
-/// The transaction of another process, which may have no number yet.
-#[derive(Clone, Copy, Debug)]
-pub struct Transaction((i32, u32));
-
-impl Transaction {
-    /// The one that the process in this slot is in.
-    pub fn of(procno: ProcNo) -> Self {
-        // SAFETY: the process array lives as long as the server, and has this slot.
-        unsafe {
-            assert!((procno as u32) < (*pg_sys::ProcGlobal).allProcCount);
-            Self(compat::virtual_transaction((*pg_sys::ProcGlobal).allProcs.add(procno as usize)))
-        }
-    }
-
-    /// Waits until it has ended, as for a lock. Inside a transaction.
-    pub fn wait(self) {
-        if self.0.1 == 0 {
-            // It is ending.
-            return;
-        }
-        let outwaits =
-            |pid| shmem::node(|state| core::mem::replace(&mut state.mine().outwaits, pid));
-        let before = outwaits(proc::my_pid());
-        // SAFETY: the server takes one that has ended, too.
-        unsafe { pg_sys::VirtualXactLock(compat::virtual_id(self.0), true) };
-        outwaits(before);
-    }
-}
-
 /// Whether there is anybody for [`wait_for_users`].
 pub fn has_users(table: Oid, mode: i32) -> bool {
     let (tag, mut count) = (tag_of(table), 0);
@@ -168,7 +139,7 @@ pub fn is_waited_for() -> bool {
 }
 
 /// Whether somebody waits for the end of this process' transaction, whatever it does: who builds an
-/// index CONCURRENTLY. Not who only waits before a schema change, or for a row. Read without a lock: a hint.
+/// index CONCURRENTLY. Not who only waits before a schema change. Read without a lock: a hint.
 pub fn is_outwaited() -> bool {
     // SAFETY: the process array and the lock table live as long as the server; a lock's tag is read
     // at once, and may be another one's by then.

@@ -1,9 +1,9 @@
 //! Values that an exclusion constraint keeps apart: who overlaps another node's waits, and nobody else does. Each check
 //! passes on one server, too (`--plain`).
 
-use super::arena::Arena;
+use super::arena::{Arena, flat};
 use super::checks;
-use super::row_waits::crowd;
+use super::row_waits::{crowd, while_waits};
 use super::value_waits::{after, passes};
 use anyhow::{Result, ensure};
 
@@ -11,6 +11,7 @@ checks!("exclusions":
     a_booking_waits_for_one_that_it_overlaps,
     ranges_of_all_kinds,
     a_booking_that_is_given_up,
+    who_is_waited_for_books_on,
     constraints_of_other_forms,
     checks_come_before_expressions,
     a_crowd_books_each_slot_once,
@@ -128,6 +129,18 @@ fn a_booking_that_is_given_up(a: &Arena) -> Result<()> {
             ),
         ],
     )
+}
+
+/// Who would do nothing about a conflict has nothing yet that is in his way.
+fn who_is_waited_for_books_on(a: &Arena) -> Result<()> {
+    bookings(a, "ex_more")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run(&format!("BEGIN; {}", book("ex_more", "'a', 1, 5")))?;
+    let ignore = format!("{} ON CONFLICT DO NOTHING RETURNING id", book("ex_more", "'a', 4, 9"));
+    let more = format!("{}; COMMIT", book("ex_more", "'a', 6, 7"));
+    let got = while_waits(a, 2, &two, &ignore, || Ok(one.run(&more).map(drop)?))??;
+    ensure!(got.is_empty(), "it has booked {}", flat(&got));
+    Ok(())
 }
 
 fn constraints_of_other_forms(a: &Arena) -> Result<()> {

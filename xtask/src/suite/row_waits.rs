@@ -38,6 +38,8 @@ checks!("row_waits":
     rows_without_a_key,
     a_hot_row_without_a_key_refuses_nobody,
     a_row_whose_key_has_changed_meanwhile,
+    a_change_of_a_key_that_is_rolled_back,
+    a_savepoint_frees_a_row_without_a_key,
     keys_without_a_hash_function,
     rows_with_a_unique_index_only,
     keys_of_enums,
@@ -642,6 +644,31 @@ fn a_row_whose_key_has_changed_meanwhile(a: &Arena) -> Result<()> {
     while_waits(a, 3, &three, update, || Ok(two.run("COMMIT").map(drop)?))??;
     three.run("COMMIT")?;
     a.expect("SELECT v FROM rw_renamed WHERE id = 11", "3")
+}
+
+fn a_change_of_a_key_that_is_rolled_back(a: &Arena) -> Result<()> {
+    table(a, "rw_back")?;
+    let (one, beside, two, three) = (a.on(1)?, a.on(1)?, a.on(2)?, a.on(3)?);
+    three.run("BEGIN; UPDATE rw_back SET v = 1 WHERE id = 2")?;
+    one.run("BEGIN; UPDATE rw_back SET id = 11 WHERE id = 1")?;
+    let update = "BEGIN; UPDATE rw_back SET v = v + 1 WHERE id = 1";
+    while_waits(a, 1, &beside, update, || Ok(one.run("ROLLBACK").map(drop)?))??;
+    while_waits(a, 2, &two, update, || Ok(beside.run("COMMIT").map(drop)?))??;
+    two.run("COMMIT")?;
+    three.run("COMMIT")?;
+    a.expect("SELECT v FROM rw_back WHERE id = 1", "2")
+}
+
+fn a_savepoint_frees_a_row_without_a_key(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE rw_part(v int); INSERT INTO rw_part VALUES (0), (100)")?;
+    let (one, beside, three) = (a.on(1)?, a.on(1)?, a.on(3)?);
+    three.run("BEGIN; UPDATE rw_part SET v = 101 WHERE v = 100")?;
+    one.run("BEGIN; SAVEPOINT s; SELECT FROM rw_part WHERE v = 0 FOR UPDATE")?;
+    let update = "SET lock_timeout = '10s'; UPDATE rw_part SET v = 1 WHERE v = 0";
+    while_waits(a, 1, &beside, update, || Ok(one.run("ROLLBACK TO s").map(drop)?))??;
+    one.run("COMMIT")?;
+    three.run("COMMIT")?;
+    a.expect("SELECT v FROM rw_part ORDER BY v", "1;101")
 }
 
 fn keys_without_a_hash_function(a: &Arena) -> Result<()> {

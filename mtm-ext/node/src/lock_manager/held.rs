@@ -8,8 +8,6 @@ pub const RESERVED: usize = 256;
 pub const SHARED: usize = 200_000;
 /// Up to so many locks of a transaction are looked at for an answer.
 const MOST_LOOKED_AT: u32 = 1024;
-/// So many spans of one key a process may have: they are all looked at for the next one.
-const MOST_SPANS: usize = 256;
 const BUCKETS: usize = 1 << 15;
 /// The end of a list.
 const END: u32 = u32::MAX;
@@ -127,21 +125,12 @@ impl LockManager<'_> {
         self.locks_with_key(row).filter(move |lock| lock.row.meets(row))
     }
 
-    /// Whether the process at `at` can have another span of this row's key.
-    pub(super) fn has_room_beside(&self, at: usize, row: Row) -> bool {
-        let mut own = self.locks_with_key(row).filter(|lock| lock.place as usize == at);
-        row.span == Span::ALL || own.nth(MOST_SPANS - 1).is_none()
-    }
-
-    /// Another process of this node that had a row before the one at `at`, in a way that excludes this one.
-    pub fn rival(&self, at: usize, row: Row, strength: Strength) -> Option<usize> {
-        self.locks_on(row).fold(None, |rival, lock| match lock.place as usize {
-            place if place == at => None,
-            place if lock.purpose > Purpose::Check && lock.strength.excludes(strength) => {
-                Some(place)
-            }
-            _ => rival,
-        })
+    /// How many other spans of this row's key the process at `at` has.
+    pub(super) fn spans_beside(&self, at: usize, row: Row) -> usize {
+        match row.span {
+            Span::ALL => 0,
+            _ => self.locks_with_key(row).filter(|lock| lock.place as usize == at).count(),
+        }
     }
 
     /// Whether the process at `at` can have another lock, so that `1 / part` of the shared ones are in use at most.

@@ -144,6 +144,8 @@ pub struct Request {
     pub purpose: Purpose,
     /// How it has the row already, and keeps it whatever is answered.
     pub has: Option<Strength>,
+    /// Whether it has other spans of the same key.
+    pub has_spans: bool,
     /// Whether it wants to borrow other rows of the table, too.
     pub is_batch: bool,
 }

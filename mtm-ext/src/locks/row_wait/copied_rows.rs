@@ -10,7 +10,7 @@ use super::new_rows::places;
 use super::{Strength, callbacks, unique_values};
 use crate::locks::shared_rows;
 use crate::pg::parse::{elements, look_up, oids, tag};
-use crate::pg::{next_hook, sys};
+use crate::pg::{memory, next_hook, sys};
 use crate::transaction::statement_hooks;
 use core::cell::{Cell, RefCell};
 use core::ffi::c_int;
@@ -212,12 +212,16 @@ unsafe extern "C-unwind" fn lock(
         let n = (*about).ii_NumIndexKeyAttrs as usize;
         let values = core::slice::from_raw_parts(values, n);
         let nulls = core::slice::from_raw_parts(nulls, n);
-        match IndexHash::new(table, index, &*about) {
+        if nulls.contains(&true) && !(*about).ii_NullsNotDistinct {
+            return;
+        }
+        // The memory in use is that of the whole COPY.
+        memory::in_scratch(|| match IndexHash::new(table, index, &*about) {
             Some(hash) => {
                 let entry = Entry { table, index, about: &*about, values, nulls, replaces: None };
                 entry.lock(&hash.of(values, nulls), Strength::NoKeyUpdate, true);
             }
             None => INDEXES.with_borrow_mut(|all| all.retain(|one| *one != (*index).rd_id)),
-        }
+        });
     }
 }

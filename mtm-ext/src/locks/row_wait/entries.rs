@@ -4,7 +4,7 @@
 
 use super::row_names::{Table, hidden};
 use crate::pg::callbacks::{Got, Policy, callbacks};
-use crate::pg::{compat, lockwait, proc};
+use crate::pg::{compat, lockwait, memory, proc};
 use mtm_node::lock_manager::{Purpose, Row, Span, Strength};
 use pgrx::pg_sys::{self, Datum, ItemPointerData, Oid};
 
@@ -114,7 +114,7 @@ impl Entry<'_> {
             if !self.about.ii_ReadyForInserts {
                 return None;
             }
-            pgrx::PgMemoryContexts::new("multimaster entry").switch_to(|_| {
+            memory::in_scratch(|| {
                 let mut keys = self.keys()?;
                 let (snapshot, count) = (&raw mut dirty, keys.len());
                 let scan = compat::begin_index_scan(self.table, self.index, snapshot, count);
@@ -135,8 +135,10 @@ impl Entry<'_> {
                     if !is_old && (!(*scan).xs_recheck || self.is_met_by(slot, &mut keys)) {
                         let mut writers = [(*snapshot).xmin, (*snapshot).xmax].into_iter();
                         let writer = writers.find(|one| *one != pg_sys::InvalidTransactionId);
-                        let (name, attempt) =
-                            (Table::describe(self.table).name(slot), (*snapshot).speculativeToken);
+                        // Its large values may be gone with it at any moment.
+                        let is_new = (*snapshot).xmin != pg_sys::InvalidTransactionId;
+                        let name = (!is_new).then(|| Table::describe(self.table).name(slot));
+                        let (name, attempt) = (name.flatten(), (*snapshot).speculativeToken);
                         met = Some(Met { name, writer, attempt });
                     }
                 }

@@ -27,6 +27,8 @@ pub(super) enum Hashed {
 /// The names of an entry of an index. Only a multirange has several.
 pub(super) type Names = smallvec::SmallVec<[Row; 1]>;
 
+/// Bytes that are all zero must not give the name that stands for a whole table.
+const SEED: u64 = 0xA076_1D64_78BD_642F;
 const EQUALITY: c_int = pg_sys::TYPECACHE_EQ_OPR as c_int;
 /// Of so many names a session remembers the hash.
 const MOST_HASHES: usize = 1024;
@@ -49,7 +51,7 @@ pub(super) unsafe fn add_value(before: u64, how: Hashed, value: Option<pg_sys::D
             }
             // What lies beyond its length is not a part of it.
             Hashed::Bytes { length, by_value: true } => {
-                value.value() as u64 & u64::MAX >> (64 - 8 * length)
+                SEED ^ (value.value() as u64 & u64::MAX >> (64 - 8 * length))
             }
             Hashed::Bytes { length: -1, .. } => {
                 let hash = pg_sys::hashvarlenaextended;
@@ -59,7 +61,7 @@ pub(super) unsafe fn add_value(before: u64, how: Hashed, value: Option<pg_sys::D
             Hashed::Bytes { length, .. } => {
                 let bytes =
                     core::slice::from_raw_parts(value.cast_mut_ptr::<u8>(), length as usize);
-                bytes.iter().fold(0, |hash, byte| mix(hash, (*byte).into()))
+                bytes.iter().fold(SEED, |hash, byte| mix(hash, (*byte).into()))
             }
         }
     });

@@ -6,7 +6,7 @@ use super::row_names::Table;
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::{lockwait, proc};
 use mtm_node::lock_manager::{Purpose, Row, Strength};
-use pgrx::pg_sys::{self, ItemPointerData, TransactionId};
+use pgrx::pg_sys::{self, ItemPointerData, TM_Result, TransactionId};
 
 /// Reads the rows of a table for their names.
 #[derive(Debug)]
@@ -20,10 +20,19 @@ pub(super) struct Reader {
 #[derive(Clone, Copy, Debug)]
 struct Version {
     name: Row,
-    /// The transaction that has made it.
-    maker: TransactionId,
-    /// Whether that is another one, which has not ended.
-    is_open: bool,
+    place: ItemPointerData,
+    /// The transaction that has made it, if that is another one and has not ended.
+    maker: Option<TransactionId>,
+}
+
+/// Who has a version on this node.
+#[derive(Clone, Copy, Debug)]
+enum Turn {
+    /// This transaction; or several, for whom the server waits.
+    Mine,
+    Of(TransactionId),
+    /// It is not the newest any more.
+    Missed,
 }
 
 impl Reader {
@@ -62,18 +71,16 @@ impl Reader {
         mut place: ItemPointerData,
         snapshot: pg_sys::Snapshot,
     ) -> Option<Version> {
-        // SAFETY: the slot is one for this table's rows, which are the heap's. It is emptied, so that it keeps no page.
+        // SAFETY: the slot is one for this table's rows. It is emptied, so that it keeps no page.
         unsafe {
             let read = (*(*self.relation).rd_tableam).tuple_fetch_row_version?;
             if !read(self.relation, &raw mut place, snapshot, self.slot) {
                 return None;
             }
-            let (maker, mut is_null) = (pg_sys::MinTransactionIdAttributeNumber, false);
-            let maker = (*(*self.slot).tts_ops).getsysattr?(self.slot, maker, &raw mut is_null);
             let name = self.table.name(self.slot);
             pg_sys::ExecClearTuple(self.slot);
-            let is_open = (*snapshot).xmin != pg_sys::InvalidTransactionId;
-            Some(Version { name: name?, maker: (maker.value() as u32).into(), is_open })
+            let maker = Some((*snapshot).xmin).filter(|xid| *xid != pg_sys::InvalidTransactionId);
+            Some(Version { name: name?, place, maker })
         }
     }
 
@@ -116,43 +123,70 @@ impl Reader {
         // SAFETY: the caller's promise.
         let look = || unsafe { self.newest(place) };
         while let Some(newest) = look().filter(|_| matches!(got, Got::Row | Got::Asked)) {
-            // Values come back, and who kept the old name could wait in a circle with somebody who wants it.
-            let mut free = || {
-                let before = || (callbacks().rows_locked)().saturating_sub(1);
-                (callbacks().free_rows)(*had.get_or_insert_with(before));
-            };
-            if !(takes_turns && waits_for_turn(newest, (name, how.0), &mut free)) {
-                // A rival that is not there any more may have changed it since.
-                let newest = if takes_turns { look() } else { Some(newest) };
-                if newest.is_none_or(|newest| newest.name == name) {
-                    break;
-                }
-                free();
-            }
             proc::check_interrupts();
+            let is_renamed = newest.name != name;
+            let holder = match newest.maker {
+                // Its name may never count. The server is going to wait for it, or to say that it would have to.
+                Some(maker)
+                    if takes_turns || is_renamed && !is_keyless && policy != Policy::Ask =>
+                {
+                    Some(maker)
+                }
+                Some(_) if !is_keyless => break,
+                _ if is_renamed => None,
+                _ if !takes_turns => break,
+                // SAFETY: the same.
+                _ => match unsafe { self.take_turn(newest.place, how.0) } {
+                    Turn::Mine => break,
+                    Turn::Of(holder) => Some(holder),
+                    Turn::Missed => continue,
+                },
+            };
+            // Values come back, and who kept the old name could wait in a circle with somebody who wants it.
+            let before = || (callbacks().rows_locked)().saturating_sub(1);
+            (callbacks().free_rows)(*had.get_or_insert_with(before));
+            holder.into_iter().for_each(lockwait::wait_for_transaction);
             let Some(newest) = look() else { break };
             name = newest.name;
             got = (callbacks().lock_row)(name, how, policy);
         }
         got
     }
-}
 
-/// Waits for whoever has the row on this node, if anybody has. If the server did that, it would go on with a version that
-/// nobody was asked for.
-fn waits_for_turn(
-    newest: Version,
-    (name, strength): (Row, Strength),
-    free: &mut dyn FnMut(),
-) -> bool {
-    // SAFETY: compares numbers.
-    if unsafe { pg_sys::TransactionIdIsCurrentTransactionId(newest.maker) } {
-        return false;
+    /// Takes the server's lock of a version, if that needs no wait. After a wait of its own the server would go on with a
+    /// version that nobody was asked for.
+    ///
+    /// # Safety
+    /// [`Self::newest`] has found it, and no other open transaction has made it.
+    unsafe fn take_turn(&self, mut place: ItemPointerData, strength: Strength) -> Turn {
+        let mut failure = pg_sys::TM_FailureData::default();
+        // SAFETY: the caller's promise. Strengths have the server's numbers. Whatever comes of it, a heap's slot has the version and
+        // keeps its page; others may change its header meanwhile, so that is only compared.
+        unsafe {
+            if (*self.slot).tts_ops != &raw const pg_sys::TTSOpsBufferHeapTuple {
+                return Turn::Mine;
+            }
+            let result = pg_sys::table_tuple_lock(
+                self.relation,
+                &raw mut place,
+                &raw mut pg_sys::SnapshotAnyData,
+                self.slot,
+                pg_sys::GetCurrentCommandId(false),
+                strength as pg_sys::LockTupleMode::Type,
+                pg_sys::LockWaitPolicy::LockWaitSkip,
+                0,
+                &raw mut failure,
+            );
+            let header =
+                (*(*self.slot.cast::<pg_sys::HeapTupleTableSlot>()).tuple).t_data.read_volatile();
+            pg_sys::ExecClearTuple(self.slot);
+            let has_one_holder = u32::from(header.t_infomask) & pg_sys::HEAP_XMAX_IS_MULTI == 0
+                && header.t_choice.t_heap.t_xmax == failure.xmax;
+            match result {
+                TM_Result::TM_WouldBlock if has_one_holder => Turn::Of(failure.xmax),
+                TM_Result::TM_Updated | TM_Result::TM_Deleted => Turn::Missed,
+                _ => Turn::Mine,
+            }
+        }
     }
-    if newest.is_open {
-        free();
-        lockwait::wait_for_transaction(newest.maker);
-        return true;
-    }
-    newest.name == name && (callbacks().await_rival)(name, strength, free)
 }

@@ -73,11 +73,6 @@ pub unsafe fn virtual_transaction(process: *const pg_sys::PGPROC) -> (c_int, u32
     unsafe { ((*process).backendId, (*process).lxid) }
 }
 
-/// What [`virtual_transaction`] says, as the server takes it.
-pub const fn virtual_id((slot, count): (c_int, u32)) -> pg_sys::VirtualTransactionId {
-    pg_sys::VirtualTransactionId { backendId: slot, localTransactionId: count }
-}
-
 /// The lists of what a MERGE does with a table.
 ///
 /// # Safety

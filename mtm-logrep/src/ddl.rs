@@ -18,9 +18,9 @@
 //! that word.
 //!
 //! Names and texts are a length (u32) and bytes. Version 2 has one more kind, which is
-//! [`crate::names`], and version 3 seven others,
+//! [`crate::names`], and version 3 eight others,
 //! [`crate::changes`], [`crate::relations`], [`crate::subscriptions`], [`crate::rights`], [`crate::owned`],
-//! [`crate::large_objects`] and [`crate::settings`]; everything else is still written as version 1. What not all nodes know is not
+//! [`crate::large_objects`], [`crate::sequences`] and [`crate::settings`]; everything else is still written as version 1. What not all nodes know is not
 //! written (`mtm_node::protocol`), so a version above ours is refused.
 
 use mtm_core::wire::{DecodeError, DecodeErrorKind, Reader, Writer};
@@ -233,6 +233,9 @@ pub fn peek(bytes: &[u8]) -> Result<(Option<Rows>, bool), DecodeError> {
     }
     if crate::large_objects::is_large_objects(bytes) {
         return crate::large_objects::decode(bytes).map(|_| (None, true));
+    }
+    if crate::sequences::has_holders(bytes) {
+        return crate::sequences::decode(bytes).map(|_| (None, true));
     }
     Ok(match Message::decode(bytes)? {
         Message::Statement(s) => ((s.rows != Rows::Ordinary).then_some(s.rows), true),

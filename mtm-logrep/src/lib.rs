@@ -23,6 +23,7 @@ pub mod relation_cache;
 pub mod relations;
 pub mod rights;
 pub mod row;
+pub mod sequences;
 pub mod settings;
 pub mod stream;
 pub mod subscriptions;

@@ -134,13 +134,18 @@ pub(super) struct Acl {
 
 /// `None` if the object is gone, or of a kind without rights.
 pub(super) fn read(class: Oid, oid: Oid) -> Option<Acl> {
-    let place = place(class)?;
+    read_as_of(null_mut(), class, oid).pop()
+}
+
+/// The same with a snapshot, which may see several versions.
+pub(super) fn read_as_of(snapshot: pg_sys::Snapshot, class: Oid, oid: Oid) -> Vec<Acl> {
+    let Some(place) = place(class) else { return Vec::new() };
     // SAFETY: that column has an array of rights; the row is that of a running scan.
     let look = |row: &Row| unsafe {
         let items = row.get(place.rights).map(|rights| items(rights));
         Some(Acl { owner: row.owner(&place), items, is_held: catalog::is_written_now(row.tuple) })
     };
-    rows(place.catalog, Some(place.by_oid), [(1, oid)], look).pop()
+    rows_as_of(snapshot, place.catalog, Some(place.by_oid), [(1, oid)], look)
 }
 
 /// The rights on an object of this kind for which nobody has said anything.

@@ -4,11 +4,12 @@ use super::applying::{Execution, Running, execution, replays, run, set_replays};
 use super::permission_checks::{self, Right};
 use super::replay_timeout::Timed;
 use super::retry_without_functions::{Silence, forbid_calls};
+use super::sequence_holders::is_meant;
 use super::table_rewrite::{self, refill};
 use super::{
     changed_objects, concurrently, context, domain_checks, dropped_roles, emit, generated_names,
-    impersonation, lock_holders, owned_objects, revoked_rights, skip_statement, tablespace,
-    temporary_in_scripts, touched_relations, trusted_constraints,
+    impersonation, lock_holders, message, owned_objects, revoked_rights, skip_statement,
+    tablespace, temporary_in_scripts, touched_relations, trusted_constraints,
 };
 use crate::pg::parse::{c_text, parse_one, tag};
 use crate::pg::{bgworker, xact};
@@ -19,6 +20,7 @@ use core::panic::AssertUnwindSafe;
 use mtm_core::sequence::Position;
 use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
 use mtm_logrep::relations::{self, Fate};
+use mtm_logrep::sequences::decode;
 use pgrx::pg_sys::panic::CaughtError;
 use pgrx::pg_sys::{self, NodeTag};
 use pgrx::{PgSqlErrorCode, PgTryBuilder, ereport};
@@ -43,10 +45,16 @@ pub(crate) fn replay(payload: &[u8]) {
 pub(crate) fn apply_plain(payload: &[u8]) -> bool {
     // This process may have replayed others before.
     set_replays(false);
-    take_plain(payload)
+    take_plain(payload, false)
 }
 
-fn take_plain(payload: &[u8]) -> bool {
+/// The same of a transaction that this node has promised to commit.
+pub(crate) fn apply_promised(payload: &[u8]) -> bool {
+    set_replays(false);
+    take_plain(payload, true)
+}
+
+fn take_plain(payload: &[u8], is_decided: bool) -> bool {
     if mtm_logrep::subscriptions::is_progress(payload) {
         rows::leave_row();
         crate::transaction::subscription_progress::apply(payload);
@@ -56,19 +64,22 @@ fn take_plain(payload: &[u8]) -> bool {
         super::truncated_tables::note(payload);
         return true;
     }
-    let Ok(Message::Floor { schema, name, last, strict: false }) = Message::decode(payload) else {
+    let Ok((holders, Message::Floor { schema, name, last, strict: false })) = decode(payload)
+    else {
         return false;
     };
     rows::leave_row();
     retryable(|| {
-        sequences::pass(&schema, &name, last);
-        emit(&Message::Floor { schema, name, last, strict: false });
+        if is_meant(&schema, &name, holders.as_ref(), is_decided) {
+            sequences::pass(&schema, &name, last);
+        }
+        message::log(payload);
     });
     true
 }
 
 fn execute_payload(payload: &[u8]) {
-    if take_plain(payload) {
+    if take_plain(payload, replays()) {
         return;
     }
     rows::leave_row();
@@ -127,8 +138,8 @@ fn retryable(work: impl FnOnce()) {
 }
 
 fn apply_message(payload: &[u8]) {
-    match Message::decode(payload) {
-        Ok(Message::Statement(statement)) => {
+    match decode(payload) {
+        Ok((_, Message::Statement(statement))) => {
             if skip_statement::is_second_try() {
                 rows::shared_caches::do_without_differences(true);
             }
@@ -136,16 +147,20 @@ fn apply_message(payload: &[u8]) {
             apply_statement(statement);
             rows::shared_caches::between_statements();
         }
-        Ok(Message::Sequence { schema, name, last, called }) => {
-            sequences::set_named(&schema, &name, Position { last, called });
-            emit(&Message::Sequence { schema, name, last, called });
+        Ok((holders, Message::Sequence { schema, name, last, called })) => {
+            if is_meant(&schema, &name, holders.as_ref(), replays()) {
+                sequences::set_named(&schema, &name, Position { last, called });
+            }
+            message::log(payload);
         }
-        Ok(Message::Unchecked) => emit(&Message::Unchecked),
-        Ok(Message::Floor { schema, name, last, strict }) => {
-            sequences::apply_floor(&schema, &name, last);
-            emit(&Message::Floor { schema, name, last, strict });
+        Ok((_, Message::Unchecked)) => emit(&Message::Unchecked),
+        Ok((holders, Message::Floor { schema, name, last, .. })) => {
+            if is_meant(&schema, &name, holders.as_ref(), replays()) {
+                sequences::apply_floor(&schema, &name, last);
+            }
+            message::log(payload);
         }
-        Ok(Message::End) => {}
+        Ok((_, Message::End)) => {}
         Err(e) => {
             ereport!(
                 ERROR,

@@ -87,6 +87,7 @@ mod remote_functions;
 mod replay_timeout;
 mod retry_without_functions;
 mod revoked_rights;
+mod sequence_holders;
 mod session;
 mod sets;
 mod settings;
@@ -113,7 +114,7 @@ pub(crate) mod watched;
 mod writes_in_rewrites;
 
 pub(crate) use add_column_default::set as set_missing_value;
-pub(crate) use apply::{apply, apply_plain, replay};
+pub(crate) use apply::{apply, apply_plain, apply_promised, replay};
 pub(crate) use applying::running as applies_statement;
 pub(crate) use applying::{drops_owned, forget_statements, has_session, replays};
 pub(crate) use changed_objects::announce as announce_changes;
@@ -125,6 +126,7 @@ pub(crate) use maintenance::before_commit as announce_clustered;
 pub(crate) use message::{emit, note_unchecked};
 pub(crate) use retry_without_functions::check_complete;
 pub(crate) use revoked_rights::forget_rights;
+pub(crate) use sequence_holders::emit_about;
 pub(crate) use session::{everywhere, mark_replicable, replicates, share};
 pub(crate) use skip_statement::{
     failed as failed_statement, replay_begins, tries_without_functions,

@@ -3,10 +3,10 @@
 
 use super::definitions::definition_if_there;
 use super::{
-    Superuser, alter_classes, definition, emit, ereport_spi, is_permanent_sequence, is_whole,
-    last_value, lock, recorded, set, share, shares_cycle,
+    Superuser, alter_classes, definition, ereport_spi, is_permanent_sequence, is_whole, last_value,
+    lock, recorded, set, share, shares_cycle,
 };
-use crate::ddl::{known_from_library, makes_no_table, replays};
+use crate::ddl::{emit_about, known_from_library, makes_no_table, replays};
 use crate::locks::proxies;
 use crate::pg::catalog::{self, Known, names, qualified_name};
 use crate::pg::conn::ConnError;
@@ -61,7 +61,7 @@ pub(crate) unsafe fn before_alter(relid: pg_sys::Oid, options: *mut pg_sys::List
     let last = old.advanced(used, if roomy { SLACK } else { 0 });
     set(relid, Position { last, called: true });
     let (schema, name) = names(relid);
-    emit(&Message::Floor { schema, name, last, strict: true });
+    emit_about(relid, &Message::Floor { schema, name, last, strict: true });
 }
 
 /// The last value of any node, or one behind all that a node can have committed that is away; `None` if no value was ever
@@ -222,7 +222,7 @@ pub(crate) fn announce_used(all: bool) -> bool {
         let last = if all { Some(at.last) } else { news(relid, &own, at.last) };
         let Some(last) = last else { continue };
         let (schema, name) = names(relid);
-        emit(&Message::Floor { schema, name, last, strict: false });
+        emit_about(relid, &Message::Floor { schema, name, last, strict: false });
         said = true;
     }
     said

@@ -25,7 +25,9 @@ pub(crate) use exchange::{
     transaction_ended,
 };
 
-use crate::ddl::{Touched, emit, mark_replicable, publications, replicates, share, unnoted};
+use crate::ddl::{
+    Touched, emit, emit_about, mark_replicable, publications, replicates, share, unnoted,
+};
 use crate::guc;
 use crate::pg::catalog::{names, qualified_name};
 use crate::pg::{compat, parse, session, shmem};
@@ -189,7 +191,8 @@ pub(crate) fn adjust_touched(touched: &Touched, announce: bool) {
         let _superuser = Superuser::begin();
         let Some(at) = adjust(relid, share) else { continue };
         if announce && at.called && touched.created.contains(&relid) {
-            emit_position(relid, at);
+            // Each node makes it by that statement, whose rights on it may not be final yet.
+            emit(&standing_at(relid, at));
         }
     }
 }
@@ -370,9 +373,9 @@ fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
         match used {
             Some(last) => {
                 let (schema, name) = names(sequence);
-                emit(&Message::Floor { schema, name, last, strict: false });
+                emit_about(sequence, &Message::Floor { schema, name, last, strict: false });
             }
-            None => emit_position(sequence, at),
+            None => emit_about(sequence, &standing_at(sequence, at)),
         }
         mark_replicable();
     }
@@ -408,9 +411,9 @@ fn within_catalog(sequence: pg_sys::Oid, at: Position) -> Position {
     }
 }
 
-fn emit_position(relid: pg_sys::Oid, at: Position) {
+fn standing_at(relid: pg_sys::Oid, at: Position) -> Message {
     let (schema, name) = names(relid);
-    emit(&Message::Sequence { schema, name, last: at.last, called: at.called });
+    Message::Sequence { schema, name, last: at.last, called: at.called }
 }
 
 /// Whether this is a sequence of ours that the current user may alter; otherwise the statement

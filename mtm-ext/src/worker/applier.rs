@@ -419,7 +419,7 @@ pub fn apply_again(gid: &Gid, rows: &[u8]) {
         // It was checked before the promise.
         applier.unchecked();
         applier.apply(rows, &mut |payload| {
-            if !apply_plain(payload) {
+            if !ddl::apply_promised(payload) {
                 pgrx::error!("the promise to commit {gid} has DDL");
             }
         });

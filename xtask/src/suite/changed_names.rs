@@ -23,6 +23,7 @@ checks!("changed_names":
     keys_of_objects_that_are_gone,
     keys_that_lose_a_field,
     setval_that_is_revoked,
+    setval_moves_no_namesake,
     privileges_stay_names,
     functions_named_like_a_remote_one,
     domains_for_a_remote_function,
@@ -278,6 +279,40 @@ fn setval_that_is_revoked(a: &Arena) -> Result<()> {
     let error = session.refused("SELECT setval('cn_setval.s', 7)")?;
     ensure!(error.state == "42501", "{error}");
     Ok(())
+}
+
+/// Each node has a sequence of its own under one name, and only that of node 1 is hers to set.
+fn setval_moves_no_namesake(a: &Arena) -> Result<()> {
+    let eve = owner(a, "cn_twin")?;
+    let on_all = |sql: &str| {
+        a.ids().into_iter().try_for_each(|id| anyhow::Ok(admin(a, id)?.run(sql).map(drop)?))
+    };
+    let is_called = |id| a.ask(id, "SELECT is_called FROM cn_twin.s");
+    for gives in [
+        "ALTER SEQUENCE cn_twin.s OWNER TO cn_twin",
+        "GRANT UPDATE ON cn_twin.s TO cn_twin",
+        "GRANT UPDATE ON cn_twin.s TO PUBLIC",
+    ] {
+        on_all("CREATE SEQUENCE cn_twin.s")?;
+        admin(a, 1)?.run(gives)?;
+        // Hers stays where she has set it, and nodes tell each other how far they have come.
+        for moves in ["SELECT setval('s', 1000000000000)", "SELECT nextval('s')"] {
+            let error = eve.refused(moves).context(gives)?;
+            ensure!(error.state == "40001", "{gives}: {error}");
+            ensure!(is_called(2)? == "f" && is_called(3)? == "f", "{gives}: {moves}");
+        }
+        on_all(gives)?;
+        eve.run("SELECT setval('s', 1000)")?;
+        a.expect("SELECT nextval('cn_twin.s') BETWEEN 1001 AND 1100", "t")?;
+        on_all("DROP SEQUENCE cn_twin.s")?;
+    }
+    // What counts is how things are at that place of the transaction.
+    a.run(
+        1,
+        "CREATE SEQUENCE cn_twin.s; GRANT UPDATE ON cn_twin.s TO cn_twin; SELECT setval('cn_twin.s', 5);
+         REVOKE ALL ON cn_twin.s FROM cn_twin; ALTER SEQUENCE cn_twin.s OWNER TO cn_twin; SELECT setval('cn_twin.s', 500)",
+    )?;
+    a.expect("SELECT nextval('cn_twin.s') > 500", "t")
 }
 
 /// A GRANT on all tables is written anew, with their names.

@@ -479,11 +479,15 @@ impl Applier {
                 error::malformed(&"a change of a table without key lacks the old row");
             }
             let target = &self.targets[&self.described[table as usize]];
+            // Without a key, the row that is found is the same in all else. To refuse what is committed keeps this node
+            // out, which only a policy is worth.
+            let all = finder.wants_key_only()
+                && (!self.is_committed || (*(*open.rel).rd_rel).relrowsecurity);
             let check = |(place, value): (usize, Value<'_>)| {
                 if let (Some(named), Value::Text(text)) = (&target.columns[place].named, value)
                     && (!finder.wants_key_only() || target.keys.contains(&place))
                 {
-                    named.refuse_taken_numbers(text);
+                    named.refuse_numbers(text, all);
                 }
             };
             match (&old, new) {

@@ -3,7 +3,7 @@
 //!
 //! The origin has found the object. So it is looked for here with the server's rights: the table's owner may have none
 //! on its schema. Nothing else is done with these: each name in the text of a value is exchanged for its number, and then
-//! the value is read as any other. Names within ranges are left to the owner.
+//! the value is read as any other.
 //!
 //! What others have committed comes even if the object is gone here. Where it was dropped after the row had come, the
 //! value is a number that means nothing any more, and so it is here.
@@ -95,6 +95,10 @@ enum Form {
     Elements(Oid),
     /// A record with fields of these types.
     Fields(Vec<Oid>),
+    /// A range with bounds of this type.
+    Bounds(Oid),
+    /// A multirange of this type of ranges.
+    Ranges(Oid),
 }
 
 impl Named {
@@ -128,10 +132,16 @@ impl Named {
             pg_sys::check_stack_depth();
             let base = pg_sys::getBaseType(typid);
             let element = pg_sys::get_element_type(base);
+            let (bound, range) =
+                (pg_sys::get_range_subtype(base), pg_sys::get_multirange_range(base));
             if types::names_an_object(base) {
                 Some(Form::Name(base))
             } else if element != pg_sys::InvalidOid {
                 self.learn(element).then_some(Form::Elements(element))
+            } else if bound != pg_sys::InvalidOid {
+                self.learn(bound).then_some(Form::Bounds(bound))
+            } else if range != pg_sys::InvalidOid {
+                self.learn(range).then_some(Form::Ranges(range))
             } else if pg_sys::get_typtype(base) as u8 == pg_sys::TYPTYPE_COMPOSITE {
                 let fields = nested_types::columns(base);
                 let mut has_names = false;
@@ -163,21 +173,22 @@ impl Named {
     }
 
     /// Before a row is looked for by this value: an ERROR if it has a number that was no object's on the origin, and is
-    /// one's here. The row with it would be another one.
+    /// one's here. The row with it would be another one. So it may be where the number is nothing here either, but was
+    /// that of another object: with `all` these are refused, too.
     ///
     /// # Safety
     /// As [`Self::with_numbers`].
-    pub(super) unsafe fn refuse_taken_numbers(&self, text: &[u8]) {
+    pub(super) unsafe fn refuse_numbers(&self, text: &[u8], all: bool) {
         let check = |kind, name: &CStr| {
             let number = name.to_str().ok().and_then(|name| name.parse::<u32>().ok());
             if let Some(number) = number.filter(|number| *number >= pg_sys::FirstNormalObjectId)
                 // SAFETY: one of the server's types for names, which writes the number of what it does not find.
-                && unsafe { types::text(kind, Oid::from(number).into()) } != name
+                && (all || unsafe { types::text(kind, Oid::from(number).into()) } != name)
             {
                 crate::pg::bgworker::raise(
                     "0A000",
                     &format!(
-                        "cannot find a row by OID {number}, which is another object's on another node"
+                        "cannot find a row by OID {number}, which may be another object's on another node"
                     ),
                     "Delete such rows before their objects are dropped, or afterwards on each node as mtm_admin.",
                 );
@@ -211,20 +222,51 @@ impl Named {
                         // The type's own function says what is wrong with it.
                         return text.to_vec();
                     };
-                    record(
+                    enclosed(
+                        *b"()",
                         fields.into_iter().zip(types).map(|(field, typid)| {
                             field.map(|text| self.exchange(*typid, &text, find))
                         }),
                     )
+                }
+                Some(Form::Bounds(bound)) => {
+                    // An empty range has none.
+                    let [begin @ (b'[' | b'('), within @ .., end] = text else {
+                        return text.to_vec();
+                    };
+                    let Some(bounds) = separate(within) else { return text.to_vec() };
+                    let exchange = |text: Vec<u8>| self.exchange(*bound, &text, find);
+                    enclosed([*begin, *end], bounds.into_iter().map(|bound| bound.map(exchange)))
+                }
+                Some(Form::Ranges(range)) => {
+                    let all = ranges(text).map(|text| self.exchange(*range, text, find));
+                    [&b"{"[..], &all.collect::<Vec<_>>().join(&b','), b"}"].concat()
                 }
             }
         }
     }
 }
 
+/// The ranges of a multirange as the server writes it: it doubles quotes within quotes.
+fn ranges(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut quoted = false;
+    let ends = move |byte: &u8| {
+        quoted ^= *byte == b'"';
+        !quoted && b"])".contains(byte)
+    };
+    // Before each is a brace or a comma.
+    let all = text.strip_suffix(b"}").unwrap_or(text).split_inclusive(ends);
+    all.filter_map(|range| range.get(1..)).filter(|range| !range.is_empty())
+}
+
 /// The fields of a record as the server writes it; `None` for one that is NULL.
 fn fields(text: &[u8]) -> Option<Vec<Option<Vec<u8>>>> {
-    let mut rest = text.strip_prefix(b"(")?.strip_suffix(b")")?.iter().copied().peekable();
+    separate(text.strip_prefix(b"(")?.strip_suffix(b")")?)
+}
+
+/// The same without its parentheses, and so the bounds of a range.
+fn separate(text: &[u8]) -> Option<Vec<Option<Vec<u8>>>> {
+    let mut rest = text.iter().copied().peekable();
     let (mut fields, mut field, mut quoted) = (Vec::new(), None::<Vec<u8>>, false);
     while let Some(byte) = rest.next() {
         if byte == b',' && !quoted {
@@ -243,15 +285,15 @@ fn fields(text: &[u8]) -> Option<Vec<Option<Vec<u8>>>> {
     (!quoted).then_some(fields)
 }
 
-/// The text of a record with these fields.
-fn record(fields: impl Iterator<Item = Option<Vec<u8>>>) -> Vec<u8> {
-    let mut text = vec![b'('];
+/// The text of a record with these fields, or of a range with these bounds.
+fn enclosed([begin, end]: [u8; 2], fields: impl Iterator<Item = Option<Vec<u8>>>) -> Vec<u8> {
+    let mut text = vec![begin];
     for (at, field) in fields.enumerate() {
         if at > 0 {
             text.push(b',');
         }
         let Some(field) = field else { continue };
-        let needs_quotes = field.is_empty() || field.iter().any(|byte| b"\"\\(),".contains(byte));
+        let needs_quotes = field.is_empty() || field.iter().any(|byte| b"\"\\()[],".contains(byte));
         text.extend(needs_quotes.then_some(b'"'));
         for byte in field {
             text.extend(matches!(byte, b'"' | b'\\').then_some(byte));
@@ -259,7 +301,7 @@ fn record(fields: impl Iterator<Item = Option<Vec<u8>>>) -> Vec<u8> {
         }
         text.extend(needs_quotes.then_some(b'"'));
     }
-    text.push(b')');
+    text.push(end);
     text
 }
 

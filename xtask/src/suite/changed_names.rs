@@ -21,6 +21,8 @@ checks!("changed_names":
     rows_that_are_only_locked,
     keys_that_name_objects,
     keys_of_objects_that_are_gone,
+    keys_of_two_objects_that_are_gone,
+    keys_that_are_ranges_of_objects,
     keys_that_lose_a_field,
     setval_that_is_revoked,
     setval_moves_no_namesake,
@@ -232,6 +234,68 @@ fn keys_of_objects_that_are_gone(a: &Arena) -> Result<()> {
         "INSERT INTO other VALUES ({number}, 'x'); UPDATE other SET v = v; DELETE FROM other"
     ))?;
     eve.run("DROP TABLE k, other")?;
+    Ok(())
+}
+
+/// The number of one dropped object is that of another dropped one on other nodes.
+fn keys_of_two_objects_that_are_gone(a: &Arena) -> Result<()> {
+    let eve = owner(a, "cn_both")?;
+    a.run(
+        1,
+        "CREATE TABLE cn_both.k (r regclass PRIMARY KEY, v text); GRANT ALL ON cn_both.k TO cn_both;
+         ALTER TABLE cn_both.k ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON cn_both.k USING (v <> 'hidden')",
+    )?;
+    for id in a.ids() {
+        let (hers, hidden) = if id == 1 { (1, 2) } else { (2, 1) };
+        admin(a, id)?.run(&format!(
+            "INSERT INTO cn_both.k VALUES ('400000000{hers}', 'hers'), ('400000000{hidden}', 'hidden')"
+        ))?;
+    }
+    for change in ["DELETE FROM k", "UPDATE k SET v = 'else'"] {
+        let error = eve.refused(change)?;
+        ensure!(error.state == "0A000", "{change}: {error}");
+    }
+    a.expect("SELECT v FROM cn_both.k ORDER BY 1", "hers;hidden")?;
+    // Without a key, a row is taken only for one with the same in all columns.
+    eve.run(
+        "CREATE TABLE keyless (r regclass, v text); INSERT INTO keyless VALUES ('4000000001', 'x')",
+    )?;
+    eve.run("DELETE FROM keyless")?;
+    a.run(1, "DROP TABLE cn_both.k, cn_both.keyless").map(drop)
+}
+
+/// The same for the bounds of ranges, which otherwise travel as other names do.
+fn keys_that_are_ranges_of_objects(a: &Arena) -> Result<()> {
+    let eve = owner(a, "cn_span")?;
+    eve.run(
+        r#"CREATE TYPE span AS RANGE (SUBTYPE = regclass, MULTIRANGE_TYPE_NAME = spans);
+           CREATE TABLE one (r span PRIMARY KEY, v text); CREATE TABLE many (r spans PRIMARY KEY, v text);
+           CREATE TABLE "a ""],\)" (); CREATE TABLE "}" ()"#,
+    )?;
+    let number = number_of_node_two(a, "cn_span")?;
+    for (table, of) in [("one", ""), ("many", "cn_span.spans")] {
+        let only = |name: &str| format!("{of}(cn_span.span('{name}', '{name}', '[]'))");
+        eve.run(&format!("INSERT INTO {table} VALUES ({}, 'stays')", only("named")))?;
+        for (id, number) in [(1, &number[..]), (2, "4000000000"), (3, &number)] {
+            admin(a, id)?
+                .run(&format!("INSERT INTO cn_span.{table} VALUES ({}, 'goes')", only(number)))?;
+        }
+        let error = eve.refused(&format!("DELETE FROM {table} WHERE v = 'goes'"))?;
+        ensure!(error.state == "0A000", "{table}: {error}");
+        a.expect(&format!("SELECT v FROM cn_span.{table} ORDER BY 1"), "goes;stays")?;
+    }
+    eve.run(
+        r#"INSERT INTO one VALUES ('empty', 'new'), ('(,)', 'new'), (span('"a ""],\)"', '"}"'), 'new'), (span('"}"', NULL, '()'), 'new');
+           INSERT INTO many SELECT spans(r), v FROM one WHERE v = 'new';
+           INSERT INTO many VALUES (spans(span(NULL, '"a ""],\)"', '(]'), span('"}"', 'named')), 'new')"#,
+    )?;
+    for (table, rows) in [("one", "4"), ("many", "5")] {
+        eve.run(&format!("UPDATE {table} SET v = 'changed' WHERE v = 'new'"))?;
+        let changed = format!("FROM cn_span.{table} WHERE v = 'changed'");
+        a.expect(&format!("SELECT count(*) {changed}"), rows)?;
+        a.same(&format!("SELECT r::text {changed} ORDER BY 1"))?;
+    }
+    eve.run("DROP TABLE one, many")?;
     Ok(())
 }
 

@@ -12,6 +12,26 @@ pub fn outer_role() -> Oid {
     unsafe { pg_sys::GetOuterUserId() }
 }
 
+/// Who `session_user` is.
+pub fn session_role() -> Oid {
+    // SAFETY: reads a variable of this process.
+    unsafe { pg_sys::GetSessionUserId() }
+}
+
+/// In a worker: makes this role `session_user`, and leaves the current user as he is. No abort takes that back, but
+/// [`super::xact::act_as_worker`] does.
+pub fn set_session_role(role: Oid) {
+    if session_role() == role {
+        return;
+    }
+    let (user, is_superuser) = (User::current(), is_superuser(role));
+    // The server wants no security context meanwhile.
+    User(user.0, 0).resume();
+    // SAFETY: a worker has logged in as the bootstrap superuser, who may be anybody.
+    unsafe { pg_sys::SetSessionAuthorization(role, is_superuser) };
+    user.resume();
+}
+
 /// Whether the role is a superuser.
 pub fn is_superuser(role: Oid) -> bool {
     // SAFETY: a catalog look-up inside a transaction.

@@ -83,6 +83,8 @@ pub(crate) struct Settings {
     table: pg_sys::Oid,
     passes: bool,
     work: function_timeout::Before,
+    /// `session_user`, where that is the nodes' superuser and not who has given a statement.
+    session: Option<pg_sys::Oid>,
 }
 
 impl Settings {
@@ -97,6 +99,16 @@ impl Settings {
             table: TABLE.get(),
             passes: PASSES.get(),
             work: function_timeout::current(),
+            session: (xact::is_applying() && !crate::ddl::applies_statement())
+                .then(rights::session_role),
+        }
+    }
+
+    /// Until they are restored, functions take this role for the session's: one with its owner's rights may ask so whom
+    /// it serves.
+    fn serve(&self, role: pg_sys::Oid) {
+        if self.session.is_some() && !leaves_functions() {
+            rights::set_session_role(role);
         }
     }
 
@@ -110,6 +122,9 @@ impl Settings {
         // SAFETY: the level was begun by `keep` in this transaction, and is ended once.
         unsafe { pg_sys::AtEOXact_GUC(false, self.level) }
         on_peer::level_ended(self.level);
+        if let Some(role) = self.session {
+            rights::set_session_role(role);
+        }
         CALLS.set(self.calls);
         TABLE.set(self.table);
         PASSES.set(self.passes);
@@ -257,11 +272,9 @@ pub(crate) unsafe fn caller(table: pg_sys::Relation, until: &Settings) -> User {
         LAST.set((path.whole != path.safe).then_some(relid));
         set(if needy { &path.whole } else { &path.safe });
     });
-    match needy {
-        true => User::nobody(),
-        // SAFETY: the caller's promise.
-        false => unsafe { User::owner(table) },
-    }
+    let user = if needy { User::nobody() } else { User::confined(owner) };
+    until.serve(user.role());
+    user
 }
 
 /// Takes the path that the owner of a table can rely on, until what it returns is restored.
@@ -275,6 +288,7 @@ pub(crate) fn adopt(table: pg_sys::Oid, work: Work) -> Settings {
     LAST.set(None);
     shared_caches::begin(Turn { owner, is_needy: false });
     with_path(owner, |path| set(&path.safe));
+    before.serve(owner);
     before
 }
 

@@ -20,6 +20,7 @@ checks!("applied_as":
     definers_get_past_no_constraint,
     everybody_may_see_more_than_an_owner,
     functions_found_by_name,
+    functions_see_no_superusers_session,
     owners_share_no_interpreter,
     policies_hold_for_functions,
     functions_in_closed_schemas,
@@ -299,6 +300,36 @@ fn functions_found_by_name(a: &Arena) -> Result<()> {
         "SET enable_seqscan = off; SELECT id FROM ap_names WHERE ap_folded(name) = 'm3'",
         "3",
     )?;
+    a.run(1, GONE).map(drop)
+}
+
+/// A function with its owner's rights may ask `session_user` whom it serves.
+fn functions_see_no_superusers_session(a: &Arena) -> Result<()> {
+    make_roles(a)?;
+    a.run(
+        1,
+        "SET ROLE ap_bob; CREATE FUNCTION ap_bob.serves() RETURNS text SECURITY DEFINER LANGUAGE sql
+           AS $$ SELECT session_user || ' ' || current_setting('is_superuser') $$",
+    )?;
+    for role in ["ap_alice", "ap_bob"] {
+        a.run(
+            1,
+            &format!(
+                "SET ROLE {role}; CREATE FUNCTION {role}.asks(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+                   IF current_setting('session_replication_role') = 'replica' AND (n < 0 OR ap_bob.serves() <> '{role} off')
+                   THEN RAISE 'serves %', ap_bob.serves(); END IF; RETURN n; END $$;
+                 CREATE TABLE {role}.t(id int); CREATE INDEX ON {role}.t ({role}.asks(id))"
+            ),
+        )?;
+    }
+    let refused = a.on(1)?.refused("INSERT INTO ap_alice.t VALUES (-1)")?;
+    ensure!(refused.message.contains("serves ap_alice off"), "{refused}");
+    a.run(
+        1,
+        "INSERT INTO ap_alice.t VALUES (1), (2); INSERT INTO ap_bob.t VALUES (1); CREATE TABLE ap_bob.between();
+         UPDATE ap_alice.t SET id = id + 2; DROP TABLE ap_bob.between",
+    )?;
+    a.expect("SELECT sum(id) FROM ap_alice.t", "7")?;
     a.run(1, GONE).map(drop)
 }
 

@@ -93,6 +93,7 @@ extern "C-unwind" fn _PG_init() {
     rows::query_as_owner::init();
     rows::repair_policies::init();
     rows::planner_policies::init();
+    rows::nobodys_name::init();
     rows::init();
     rows::custom_settings::init();
     hook::init();

@@ -127,8 +127,8 @@ pub(super) unsafe fn skips_statement(
     use pg_sys::ProcessUtilityContext::{PROCESS_UTILITY_QUERY, PROCESS_UTILITY_QUERY_NONATOMIC};
     let in_function = [PROCESS_UTILITY_QUERY, PROCESS_UTILITY_QUERY_NONATOMIC].contains(&context)
         && watched::repair().is_none_or(|repair| repair.text != query);
-    // CHECKPOINT is the one right of the role that functions have which need the whole path. CLUSTER changes no row,
-    // and would pass for a rewrite whose rows follow.
+    // CHECKPOINT is for the node on which it was called. CLUSTER changes no row, and would pass for a rewrite whose rows
+    // follow.
     let idle = [NodeTag::T_CheckPointStmt, NodeTag::T_ClusterStmt];
     // SAFETY: the caller's promise.
     if in_function && idle.contains(&unsafe { tag((*pstmt).utilityStmt) }) {

@@ -141,10 +141,10 @@ impl User {
         unsafe { pg_sys::SetUserIdAndSecContext(self.0, self.1) };
     }
 
-    /// Somebody who may do what everybody may: the server has this role for those who may call for a checkpoint,
-    /// and it has no other right.
+    /// Somebody who may do what everybody may. No role has this number or ever gets it, so nothing can be granted to
+    /// him; the server treats him as it does a session whose role was dropped.
     pub fn nobody() -> Self {
-        Self::confined(Oid::from(pg_sys::ROLE_PG_CHECKPOINT))
+        Self::confined(Oid::from(pg_sys::FirstNormalObjectId - 1))
     }
 
     /// This role, for something that the server does in its name.

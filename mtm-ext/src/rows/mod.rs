@@ -28,6 +28,7 @@ pub mod large_objects;
 mod lock_wait;
 mod namesakes;
 mod nested_types;
+pub mod nobodys_name;
 mod object_names;
 mod open_table;
 pub mod planner_policies;

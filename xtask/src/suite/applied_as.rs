@@ -21,6 +21,7 @@ checks!("applied_as":
     everybody_may_see_more_than_an_owner,
     functions_found_by_name,
     functions_see_no_superusers_session,
+    everybody_has_no_roles_rights,
     owners_share_no_interpreter,
     policies_hold_for_functions,
     functions_in_closed_schemas,
@@ -330,6 +331,28 @@ fn functions_see_no_superusers_session(a: &Arena) -> Result<()> {
          UPDATE ap_alice.t SET id = id + 2; DROP TABLE ap_bob.between",
     )?;
     a.expect("SELECT sum(id) FROM ap_alice.t", "7")?;
+    a.run(1, GONE).map(drop)
+}
+
+/// What needs a schema that is open to others has the rights of PUBLIC, and of no role besides.
+fn everybody_has_no_roles_rights(a: &Arena) -> Result<()> {
+    make_roles(a)?;
+    a.run(
+        1,
+        "CREATE TABLE ap_bob.secret(); CREATE TABLE ap_bob.open(); GRANT SELECT ON ap_bob.open TO PUBLIC;
+         GRANT SELECT ON ap_bob.secret TO pg_checkpoint;
+         SET ROLE ap_alice; CREATE FUNCTION ap_reads(what text) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+           IF current_setting('session_replication_role') = 'origin' THEN RETURN 1; END IF;
+           PERFORM ap_says(session_user); EXECUTE 'TABLE ap_bob.' || what; RETURN 1; END $$;
+         CREATE TABLE ap_asks(what text PRIMARY KEY); CREATE INDEX ON ap_asks(ap_reads(what))",
+    )?;
+    let said = Said::now(a);
+    let refused = a.on(1)?.refused("SET ROLE ap_alice; INSERT INTO ap_asks VALUES ('secret')")?;
+    ensure!(refused.state == "42501" && refused.message.contains("secret"), "{refused}");
+    a.run(1, "SET ROLE ap_alice; INSERT INTO ap_asks VALUES ('open')")?;
+    let heard = said.since(a)?;
+    let is_nobody = |(_, text): &(usize, String)| text.starts_with("public as public ");
+    ensure!(!heard.is_empty() && heard.iter().all(is_nobody), "{heard:?}");
     a.run(1, GONE).map(drop)
 }
 

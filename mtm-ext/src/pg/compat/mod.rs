@@ -128,6 +128,10 @@ pub unsafe fn sync_standbys_defined(control: *const pg_sys::WalSndCtlData) -> bo
 /// What a walker of trees calls for each node.
 pub type TreeWalker = unsafe extern "C-unwind" fn(*mut pg_sys::Node, *mut c_void) -> bool;
 
+/// The same where a tree is copied: returns what takes the node's place.
+pub type TreeMutator =
+    unsafe extern "C-unwind" fn(*mut pg_sys::Node, *mut c_void) -> *mut pg_sys::Node;
+
 /// What an `ExecutorRun` hook is asked for, besides the query.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted {

@@ -1,6 +1,6 @@
 //! PostgreSQL 15; [`super::pg16`] has the same for all versions since.
 
-use super::{Checked, TreeWalker};
+use super::{Checked, TreeMutator, TreeWalker};
 use core::ffi::{CStr, c_char, c_int, c_void};
 use pgrx::pg_sys;
 
@@ -19,6 +19,19 @@ unsafe extern "C-unwind" {
         context: *mut c_void,
         flags: c_int,
     ) -> bool;
+    /// `nodes/nodeFuncs.h`.
+    pub fn expression_tree_mutator(
+        node: *mut pg_sys::Node,
+        mutator: TreeMutator,
+        context: *mut c_void,
+    ) -> *mut pg_sys::Node;
+    /// `nodes/nodeFuncs.h`.
+    pub fn query_tree_mutator(
+        query: *mut pg_sys::Query,
+        mutator: TreeMutator,
+        context: *mut c_void,
+        flags: c_int,
+    ) -> *mut pg_sys::Query;
 }
 
 /// Calls `walker` for each node right below one of a plan that runs.

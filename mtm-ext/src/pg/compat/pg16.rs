@@ -1,6 +1,6 @@
 //! PostgreSQL 16 and later; `pg15` has the same for version 15.
 
-use super::{Checked, TreeWalker};
+use super::{Checked, TreeMutator, TreeWalker};
 use core::ffi::{CStr, c_char, c_int, c_void};
 use pgrx::pg_sys;
 
@@ -21,6 +21,21 @@ unsafe extern "C-unwind" {
         context: *mut c_void,
         flags: c_int,
     ) -> bool;
+    /// `nodes/nodeFuncs.h`.
+    #[link_name = "expression_tree_mutator_impl"]
+    pub fn expression_tree_mutator(
+        node: *mut pg_sys::Node,
+        mutator: TreeMutator,
+        context: *mut c_void,
+    ) -> *mut pg_sys::Node;
+    /// `nodes/nodeFuncs.h`.
+    #[link_name = "query_tree_mutator_impl"]
+    pub fn query_tree_mutator(
+        query: *mut pg_sys::Query,
+        mutator: TreeMutator,
+        context: *mut c_void,
+        flags: c_int,
+    ) -> *mut pg_sys::Query;
 }
 
 /// Calls `walker` for each node right below one of a plan that runs.

@@ -63,6 +63,7 @@
 /* Names that Rust has and the server has not. */
 typedef LogicalDecodingContext *Context;
 typedef bool (*TreeWalker) (Node *, void *);
+typedef Node *(*TreeMutator) (Node *, void *);
 typedef timeout_handler_proc TimeoutHandler;
 
 #define DECLARED(function, result, ...) \

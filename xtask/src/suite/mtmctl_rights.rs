@@ -210,7 +210,10 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
     old.server.session(1)?.run("GRANT ctl_namesake TO ctl_owner WITH ADMIN OPTION")?;
     old.moves(&new, &[], false, &["role ctl_owner with ADMIN is a member of ctl_namesake"])?;
     new.server.session(1)?.run("REVOKE ctl_namesake FROM ctl_owner")?;
-    old.server.session(1)?.run("DROP ROLE ctl_namesake")?;
+    old.server.session(1)?.run("DROP ROLE ctl_namesake; GRANT pg_read_all_data TO ctl_owner")?;
+    // The server's own roles have rights without any grant.
+    old.moves(&new, &[], false, &["role ctl_owner is a member of pg_read_all_data"])?;
+    new.server.session(1)?.run("GRANT pg_read_all_data TO ctl_owner")?;
 
     old.moves(&new, &[], true, &["follows"])?;
     if applies_as_superuser {

@@ -93,9 +93,10 @@ const POWERS: &str = "SELECT translate(format('role %I %s', r.rolname, power), E
          WHERE o.rolname <> 'pg_database_owner' AND (words = '' OR o.oid <> r.oid)) AS powers(has, power) \
      WHERE has";
 
-/// How [`POWERS`] ends for the members of a role that owns something, or has rights.
+/// How [`POWERS`] ends for the members of a role that owns something, or has rights. Those of the server's own roles are noted
+/// nowhere.
 const HOLDERS: &str = "SELECT translate(format(' is a member of %I', rolname), E'\\n\\r', '  ') FROM pg_roles \
-     WHERE oid IN (SELECT refobjid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass)";
+     WHERE oid < 16384 OR oid IN (SELECT refobjid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass)";
 
 /// Extensions whose objects are an ordinary role's. A dump makes them anew as a superuser's, with what he has granted.
 const EXTENSIONS: &str = "SELECT translate(format('extension %I of role %I would belong to a superuser', \

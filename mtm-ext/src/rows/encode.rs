@@ -8,9 +8,9 @@ use mtm_logrep::row::{RowWriter, Strength, TupleWriter};
 use pgrx::pg_sys::panic::CaughtError;
 use pgrx::{PgTryBuilder, pg_sys, varlena};
 
-use super::composite;
 use super::invalidation::may_be_stale;
 use super::send_plan::{How, Identity, SendColumn, SendPlan};
+use super::{composite, trees};
 use crate::guc;
 use crate::pg::compat;
 use crate::pg::memory::memory_context;
@@ -149,6 +149,7 @@ impl RowEncoder {
                 unsafe { plan.free() };
             }
         }
+        trees::forget();
         self.transaction += 1;
         self.described = 0;
         self.descriptions.clear();
@@ -472,15 +473,11 @@ unsafe fn put_value(to: &mut TupleWriter<'_>, column: &mut SendColumn, row: &Def
             How::Fixed(2) => to.binary(&(datum.value() as u16).to_be_bytes()),
             How::Fixed(4) => to.binary(&(datum.value() as u32).to_be_bytes()),
             How::Fixed(_) => to.binary(&(datum.value() as u64).to_be_bytes()),
-            how @ (How::Bytes | How::Tree) => {
+            how @ (How::Bytes | How::Tree(_)) => {
                 let plain = pg_sys::pg_detoast_datum_packed(datum.cast_mut_ptr());
                 let bytes = varlena::varlena_to_byte_slice(plain);
-                if matches!(how, How::Tree) && super::types::has_users_constant(bytes) {
-                    bgworker::raise(
-                        "0A000",
-                        "a pg_node_tree has a constant of a user's type",
-                        "cast it to text",
-                    );
+                if let How::Tree(table) = how {
+                    trees::check(*table, bytes);
                 }
                 to.binary(bytes);
             }

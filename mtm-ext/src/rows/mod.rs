@@ -42,6 +42,7 @@ mod send_plan;
 pub mod shared_caches;
 mod store;
 mod target;
+mod trees;
 mod truncate;
 mod type_modifiers;
 mod types;

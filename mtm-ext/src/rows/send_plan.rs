@@ -16,8 +16,8 @@ use crate::pg::memory::memory_context;
 pub(super) enum How {
     Fixed(u8),
     Bytes,
-    /// The same for an expression of the catalogs, in an ordinary role's table.
-    Tree,
+    /// The same for an expression of the catalogs, in this table.
+    Tree(Oid),
     /// The type's send function.
     Send(pg_sys::FmgrInfo),
     /// The type's output function.
@@ -139,11 +139,8 @@ impl SendPlan {
                     continue;
                 }
                 let how = match how(att.atttypid, settings.binary, self.context, stamp) {
-                    How::Bytes
-                        if pg_sys::getBaseType(att.atttypid) == pg_sys::PG_NODE_TREEOID
-                            && !pg_sys::superuser_arg(class.relowner) =>
-                    {
-                        How::Tree
+                    How::Bytes if pg_sys::getBaseType(att.atttypid) == pg_sys::PG_NODE_TREEOID => {
+                        How::Tree((*relation).rd_id)
                     }
                     how => how,
                 };

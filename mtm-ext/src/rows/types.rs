@@ -72,16 +72,6 @@ pub(super) fn takes_no_input(typid: Oid) -> bool {
     )
 }
 
-/// Whether a `pg_node_tree` has a constant of a type that is not built in. On another node its number may be that of any
-/// other type, and `pg_get_expr()` would take the constant's bytes for a value of that, or for its address.
-pub(super) fn has_users_constant(tree: &[u8]) -> bool {
-    let words = || tree.split(|byte| *byte == b' ');
-    let number = |word: &[u8]| core::str::from_utf8(word).ok()?.parse::<u32>().ok();
-    words().zip(words().skip(1)).any(|(field, value)| {
-        field == b":consttype" && number(value).is_none_or(|oid| oid >= FIRST_USER_OID)
-    })
-}
-
 /// Whether an index measures ranges of this type with a function that a user has written.
 ///
 /// # Safety

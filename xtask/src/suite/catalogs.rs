@@ -3,9 +3,10 @@
 
 use super::arena::Arena;
 use super::checks;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
-checks!("catalogs": tables_from_catalogs, views_of_catalogs, every_kind_of_column, expressions_with_users_types);
+checks!("catalogs": tables_from_catalogs, views_of_catalogs, every_kind_of_column, expressions_with_users_types,
+    expressions_in_a_superusers_table);
 
 const CATALOGS: [&str; 14] = [
     "pg_class",
@@ -91,4 +92,34 @@ fn expressions_with_users_types(a: &Arena) -> Result<()> {
     }
     a.expect("SELECT count(*) FROM k_user.trees", "1")?;
     a.run(1, "DROP OWNED BY k_user; DROP ROLE k_user").map(drop)
+}
+
+/// A superuser copies the catalogs as they are, as long as no other role gets at the copy.
+fn expressions_in_a_superusers_table(a: &Arena) -> Result<()> {
+    let session = a.on(1)?;
+    session.run(
+        "CREATE ROLE k_guest; CREATE SCHEMA k_guest AUTHORIZATION k_guest; SET search_path = k_guest;
+         CREATE TYPE e AS ENUM ('a'); CREATE TABLE t(own e DEFAULT 'a')",
+    )?;
+    let tree = "SELECT adbin FROM pg_attrdef WHERE adrelid = 't'::regclass";
+    for (opens, into) in [
+        ("GRANT INSERT ON trees TO k_guest", "trees"),
+        ("GRANT INSERT (adbin) ON trees TO PUBLIC", "trees"),
+        ("GRANT pg_write_all_data TO k_guest", "trees"),
+        ("CREATE VIEW v AS TABLE trees; CREATE VIEW w AS TABLE v; GRANT INSERT ON w TO k_guest", "w"),
+        (
+            "CREATE TABLE p(LIKE trees) PARTITION BY LIST ((adbin IS NULL)); ALTER TABLE p ATTACH PARTITION trees DEFAULT;
+             GRANT INSERT ON p TO k_guest",
+            "p",
+        ),
+    ] {
+        session.run(&format!("CREATE TABLE trees AS {tree}"))?;
+        session.run(opens)?;
+        let refused =
+            session.refused(&format!("SET ROLE k_guest; INSERT INTO {into} {tree}")).context(opens)?;
+        ensure!(refused.to_string().contains("pg_node_tree"), "{opens}: {refused}");
+        a.expect("SELECT count(*) FROM k_guest.trees", "1")?;
+        session.run("DROP TABLE trees CASCADE; REVOKE pg_write_all_data FROM k_guest")?;
+    }
+    a.run(1, "DROP SCHEMA k_guest CASCADE; DROP ROLE k_guest").map(drop)
 }

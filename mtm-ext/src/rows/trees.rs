@@ -1,0 +1,112 @@
+//! Values of type `pg_node_tree` in users' tables.
+//!
+//! A constant in one names its type by number. On another node that may be any other type's, and `pg_get_expr()` would take
+//! the constant's bytes for a value of that, or for its address. So such a tree travels only in a table that none but
+//! superusers get at, such as their copy of a catalog.
+
+use crate::pg::{bgworker, catalog, compat, rights};
+use core::cell::Cell;
+use core::ptr::null_mut;
+use pgrx::pg_sys::{self, FirstNormalObjectId, Oid};
+use std::collections::HashSet;
+
+thread_local! {
+    /// The table that was last found to be so in this transaction.
+    static CLOSED: Cell<Oid> = const { Cell::new(pg_sys::InvalidOid) };
+}
+
+/// Another transaction is sent.
+pub(super) fn forget() {
+    CLOSED.set(pg_sys::InvalidOid);
+}
+
+/// An ERROR if this tree cannot travel in a row of this table. Inside a transaction, or with a snapshot for catalogs.
+pub(super) fn check(table: Oid, tree: &[u8]) {
+    if CLOSED.get() == table || !has_users_constant(tree) {
+        return;
+    }
+    let (roles, ways) = (ordinary_roles(), ways_to(table));
+    if roles.into_iter().any(|role| ways.iter().any(|way| may_use(role, *way))) {
+        bgworker::raise(
+            "0A000",
+            "a pg_node_tree has a constant of a user's type",
+            "cast it to text",
+        );
+    }
+    CLOSED.set(table);
+}
+
+fn has_users_constant(tree: &[u8]) -> bool {
+    let words = || tree.split(|byte| *byte == b' ');
+    let number = |word: &[u8]| core::str::from_utf8(word).ok()?.parse::<u32>().ok();
+    words().zip(words().skip(1)).any(|(field, value)| {
+        field == b":consttype" && number(value).is_none_or(|oid| oid >= FirstNormalObjectId)
+    })
+}
+
+/// Also those of the server's own that one of them can become.
+fn ordinary_roles() -> HashSet<Oid> {
+    let ordinary = catalog::roles().into_iter().filter(|role| !rights::is_superuser(*role));
+    let (own, users): (Vec<_>, Vec<_>) =
+        ordinary.partition(|role| role.to_u32() < FirstNormalObjectId);
+    // SAFETY: catalog look-ups.
+    let is_member = |user, role| unsafe { pg_sys::is_member_of_role_nosuper(user, role) };
+    let roles_of = |user| own.iter().copied().filter(move |role| is_member(user, *role));
+    users.iter().copied().flat_map(roles_of).chain(users.iter().copied()).collect()
+}
+
+fn may_use(role: Oid, relation: Oid) -> bool {
+    let of_columns = pg_sys::ACL_SELECT | pg_sys::ACL_INSERT | pg_sys::ACL_UPDATE;
+    let (mode, any) = (of_columns as pg_sys::AclMode, pg_sys::AclMaskHow::ACLMASK_ANY);
+    // SAFETY: catalog look-ups for a relation that the same snapshot has shown.
+    unsafe {
+        compat::is_owner_of_relation(relation, role)
+            || compat::may_use_relation(relation, role, of_columns | pg_sys::ACL_TRIGGER)
+            || pg_sys::pg_attribute_aclcheck_all(relation, role, mode, any)
+                == pg_sys::AclResult::ACLCHECK_OK
+    }
+}
+
+/// The table, and the relations through which it is used without a right on itself: parents, views, and those with rules.
+fn ways_to(table: Oid) -> HashSet<Oid> {
+    let (mut all, mut open) = (HashSet::from([table]), vec![table]);
+    while let Some(one) = open.pop() {
+        open.extend(above(one).into_iter().filter(|next| all.insert(*next)));
+    }
+    all
+}
+
+fn above(relation: Oid) -> Vec<Oid> {
+    // Catalogs, each with its index.
+    const INHERITS: [u32; 2] = [2611, 2680];
+    const DEPENDS: [u32; 2] = [2608, 2674];
+    const RULES: [u32; 2] = [2618, 2692];
+    /// Where `ev_class` is, behind a number and a name.
+    const RULE_OF: usize = size_of::<Oid>() + size_of::<pg_sys::NameData>();
+    let (mut found, mut rules) = (Vec::new(), Vec::new());
+    // SAFETY: rows of the first two catalogs begin with two numbers: of child and parent, and of the class and object
+    // that needs another.
+    unsafe {
+        let first = |row| pg_sys::GETSTRUCT(row).cast::<[Oid; 2]>().read();
+        let [catalog, index] = INHERITS.map(Oid::from);
+        catalog::scan(catalog, Some(index), [(1, relation)], null_mut(), |row| {
+            found.push(first(row)[1]);
+            false
+        });
+        let [catalog, index] = DEPENDS.map(Oid::from);
+        let needed = [(4, pg_sys::RelationRelationId), (5, relation)];
+        catalog::scan(catalog, Some(index), needed, null_mut(), |row| {
+            let [class, object] = first(row);
+            rules.extend((class.to_u32() == RULES[0]).then_some(object));
+            false
+        });
+        let [catalog, index] = RULES.map(Oid::from);
+        for rule in rules {
+            catalog::scan(catalog, Some(index), [(1, rule)], null_mut(), |row| {
+                found.push(pg_sys::GETSTRUCT(row).byte_add(RULE_OF).cast::<Oid>().read());
+                true
+            });
+        }
+    }
+    found
+}

@@ -473,11 +473,11 @@ unsafe fn put_value(to: &mut TupleWriter<'_>, column: &mut SendColumn, row: &Def
             How::Fixed(2) => to.binary(&(datum.value() as u16).to_be_bytes()),
             How::Fixed(4) => to.binary(&(datum.value() as u32).to_be_bytes()),
             How::Fixed(_) => to.binary(&(datum.value() as u64).to_be_bytes()),
-            how @ (How::Bytes | How::Tree(_)) => {
+            how @ (How::Bytes | How::Tree { .. }) => {
                 let plain = pg_sys::pg_detoast_datum_packed(datum.cast_mut_ptr());
                 let bytes = varlena::varlena_to_byte_slice(plain);
-                if let How::Tree(table) = how {
-                    trees::check(*table, bytes);
+                if let How::Tree { table, of } = how {
+                    trees::check(*table, *of, bytes);
                 }
                 to.binary(bytes);
             }

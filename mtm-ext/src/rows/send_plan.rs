@@ -16,8 +16,11 @@ use crate::pg::memory::memory_context;
 pub(super) enum How {
     Fixed(u8),
     Bytes,
-    /// The same for an expression of the catalogs, in this table.
-    Tree(Oid),
+    /// The same for a value of the catalogs that has constants in it.
+    Tree {
+        table: Oid,
+        of: Oid,
+    },
     /// The type's send function.
     Send(pg_sys::FmgrInfo),
     /// The type's output function.
@@ -138,9 +141,10 @@ impl SendPlan {
                 if att.attisdropped || compat::is_virtual(att) || computed {
                     continue;
                 }
+                let base = pg_sys::getBaseType(att.atttypid);
                 let how = match how(att.atttypid, settings.binary, self.context, stamp) {
-                    How::Bytes if pg_sys::getBaseType(att.atttypid) == pg_sys::PG_NODE_TREEOID => {
-                        How::Tree((*relation).rd_id)
+                    How::Bytes if super::trees::has_constants(base) => {
+                        How::Tree { table: (*relation).rd_id, of: base }
                     }
                     how => how,
                 };

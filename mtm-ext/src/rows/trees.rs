@@ -1,8 +1,8 @@
-//! Values of type `pg_node_tree` in users' tables.
+//! Values of the types `pg_node_tree` and `pg_mcv_list` in users' tables.
 //!
-//! A constant in one names its type by number. On another node that may be any other type's, and `pg_get_expr()` would take
-//! the constant's bytes for a value of that, or for its address. So such a tree travels only in a table that none but
-//! superusers get at, such as their copy of a catalog.
+//! A constant in one names its type by number. On another node that may be any other type's, and `pg_get_expr()` or
+//! `pg_mcv_list_items()` would take the constant's bytes for a value of that, or for its address. So such a value travels only
+//! in a table that none but superusers get at, such as their copy of a catalog.
 
 use crate::pg::{bgworker, catalog, compat, rights};
 use core::cell::Cell;
@@ -20,16 +20,26 @@ pub(super) fn forget() {
     CLOSED.set(pg_sys::InvalidOid);
 }
 
-/// An ERROR if this tree cannot travel in a row of this table. Inside a transaction, or with a snapshot for catalogs.
-pub(super) fn check(table: Oid, tree: &[u8]) {
-    if CLOSED.get() == table || !has_users_constant(tree) {
+/// Whether values of this type have constants of other types in them.
+pub(super) fn has_constants(of: Oid) -> bool {
+    [pg_sys::PG_NODE_TREEOID, pg_sys::PG_MCV_LISTOID].contains(&of)
+}
+
+/// An ERROR if a value of such a type cannot travel in a row of this table. Inside a transaction, or with a snapshot for
+/// catalogs.
+pub(super) fn check(table: Oid, of: Oid, value: &[u8]) {
+    let (name, is_users): (_, fn(&[u8]) -> bool) = match of {
+        pg_sys::PG_MCV_LISTOID => ("pg_mcv_list", lists_users_values),
+        _ => ("pg_node_tree", has_users_constant),
+    };
+    if CLOSED.get() == table || !is_users(value) {
         return;
     }
     let (roles, ways) = (ordinary_roles(), ways_to(table));
     if roles.into_iter().any(|role| ways.iter().any(|way| may_use(role, *way))) {
         bgworker::raise(
             "0A000",
-            "a pg_node_tree has a constant of a user's type",
+            &format!("a {name} has a constant of a user's type"),
             "cast it to text",
         );
     }
@@ -42,6 +52,15 @@ fn has_users_constant(tree: &[u8]) -> bool {
     words().zip(words().skip(1)).any(|(field, value)| {
         field == b":consttype" && number(value).is_none_or(|oid| oid >= FirstNormalObjectId)
     })
+}
+
+/// A list begins with three numbers of four bytes, the number of its columns in two, and their types.
+fn lists_users_values(list: &[u8]) -> bool {
+    let Some((count, rest)) = list.get(12..).and_then(<[u8]>::split_first_chunk) else {
+        return true;
+    };
+    let mut kinds = rest.as_chunks().0.iter().take(u16::from_ne_bytes(*count).into());
+    kinds.any(|oid| u32::from_ne_bytes(*oid) >= FirstNormalObjectId)
 }
 
 /// Also those of the server's own that one of them can become.

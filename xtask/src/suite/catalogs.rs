@@ -91,6 +91,20 @@ fn expressions_with_users_types(a: &Arena) -> Result<()> {
         ensure!(refused.to_string().contains("pg_node_tree"), "{refused}");
     }
     a.expect("SELECT count(*) FROM k_user.trees", "1")?;
+    session.run(
+        "CREATE TABLE lists(list pg_mcv_list); INSERT INTO t SELECT FROM generate_series(1, 100);
+         CREATE STATISTICS k_own (mcv) ON plain, own FROM t; CREATE STATISTICS k_plain (mcv) ON plain, (-plain) FROM t;
+         ANALYZE t; RESET ROLE",
+    )?;
+    let copy = |name: &str| {
+        format!(
+            "INSERT INTO lists SELECT stxdmcv FROM pg_statistic_ext JOIN pg_statistic_ext_data ON stxoid = oid WHERE stxname = '{name}'"
+        )
+    };
+    session.run(&copy("k_plain"))?;
+    let refused = session.refused(&copy("k_own"))?;
+    ensure!(refused.to_string().contains("pg_mcv_list"), "{refused}");
+    a.expect("SELECT count(list) FROM k_user.lists", "1")?;
     a.run(1, "DROP OWNED BY k_user; DROP ROLE k_user").map(drop)
 }
 

@@ -25,6 +25,11 @@ pub(super) fn last_value(all: &Definition, table: Oid, column: i16) -> Option<i6
     // SAFETY: inside a transaction. The column is looked at while its table is locked; what is begun here ends here.
     unsafe {
         let table = pg_sys::try_table_open(table, LOCK).as_mut()?;
+        // Until it was locked, version 15 could make a view of it.
+        if (*table.rd_rel).relkind as u8 != pg_sys::RELKIND_RELATION {
+            pg_sys::table_close(table, LOCK);
+            return None;
+        }
         let about = compat::columns(table)[column as usize - 1];
         let of =
             if about.attisdropped { Oid::INVALID } else { pg_sys::getBaseType(about.atttypid) };

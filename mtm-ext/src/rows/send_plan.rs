@@ -16,7 +16,7 @@ use crate::pg::memory::memory_context;
 pub(super) enum How {
     Fixed(u8),
     Bytes,
-    /// The same for a value of the catalogs that has constants in it.
+    /// The same for a value of the catalogs that names types by number.
     Tree {
         table: Oid,
         of: Oid,
@@ -143,7 +143,7 @@ impl SendPlan {
                 }
                 let base = pg_sys::getBaseType(att.atttypid);
                 let how = match how(att.atttypid, settings.binary, self.context, stamp) {
-                    How::Bytes if super::trees::has_constants(base) => {
+                    How::Bytes if super::trees::names_types(base) => {
                         How::Tree { table: (*relation).rd_id, of: base }
                     }
                     how => how,

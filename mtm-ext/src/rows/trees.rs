@@ -1,7 +1,7 @@
 //! Values of the types `pg_node_tree` and `pg_mcv_list` in users' tables.
 //!
-//! A constant in one names its type by number. On another node that may be any other type's, and `pg_get_expr()` or
-//! `pg_mcv_list_items()` would take the constant's bytes for a value of that, or for its address. So such a value travels only
+//! They name types by number. On another node that may be any other type's, and `pg_get_expr()` or
+//! `pg_mcv_list_items()` would take a constant for an address, or read a field that a row has not. So such a value travels only
 //! in a table that none but superusers get at, such as their copy of a catalog.
 
 use crate::pg::{bgworker, catalog, compat, rights};
@@ -20,8 +20,8 @@ pub(super) fn forget() {
     CLOSED.set(pg_sys::InvalidOid);
 }
 
-/// Whether values of this type have constants of other types in them.
-pub(super) fn has_constants(of: Oid) -> bool {
+/// Whether values of this type have numbers of other types in them.
+pub(super) fn names_types(of: Oid) -> bool {
     [pg_sys::PG_NODE_TREEOID, pg_sys::PG_MCV_LISTOID].contains(&of)
 }
 
@@ -30,27 +30,26 @@ pub(super) fn has_constants(of: Oid) -> bool {
 pub(super) fn check(table: Oid, of: Oid, value: &[u8]) {
     let (name, is_users): (_, fn(&[u8]) -> bool) = match of {
         pg_sys::PG_MCV_LISTOID => ("pg_mcv_list", lists_users_values),
-        _ => ("pg_node_tree", has_users_constant),
+        _ => ("pg_node_tree", names_users_type),
     };
     if CLOSED.get() == table || !is_users(value) {
         return;
     }
     let (roles, ways) = (ordinary_roles(), ways_to(table));
-    if roles.into_iter().any(|role| ways.iter().any(|way| may_use(role, *way))) {
-        bgworker::raise(
-            "0A000",
-            &format!("a {name} has a constant of a user's type"),
-            "cast it to text",
-        );
+    if roles.iter().any(|role| ways.iter().any(|way| may_use(*role, *way, &roles))) {
+        bgworker::raise("0A000", &format!("a {name} names a user's type"), "cast it to text");
     }
     CLOSED.set(table);
 }
 
-fn has_users_constant(tree: &[u8]) -> bool {
+fn names_users_type(tree: &[u8]) -> bool {
     let words = || tree.split(|byte| *byte == b' ');
-    let number = |word: &[u8]| core::str::from_utf8(word).ok()?.parse::<u32>().ok();
+    let number = |word: &[u8]| {
+        core::str::from_utf8(word).ok()?.trim_end_matches(['}', ')']).parse::<u32>().ok()
+    };
     words().zip(words().skip(1)).any(|(field, value)| {
-        field == b":consttype" && number(value).is_none_or(|oid| oid >= FirstNormalObjectId)
+        let is_type = field.starts_with(b":") && field.windows(4).any(|part| part == b"type");
+        is_type && number(value).is_some_and(|oid| oid >= FirstNormalObjectId)
     })
 }
 
@@ -63,26 +62,27 @@ fn lists_users_values(list: &[u8]) -> bool {
     kinds.any(|oid| u32::from_ne_bytes(*oid) >= FirstNormalObjectId)
 }
 
-/// Also those of the server's own that one of them can become.
-fn ordinary_roles() -> HashSet<Oid> {
-    let ordinary = catalog::roles().into_iter().filter(|role| !rights::is_superuser(*role));
-    let (own, users): (Vec<_>, Vec<_>) =
-        ordinary.partition(|role| role.to_u32() < FirstNormalObjectId);
-    // SAFETY: catalog look-ups.
-    let is_member = |user, role| unsafe { pg_sys::is_member_of_role_nosuper(user, role) };
-    let roles_of = |user| own.iter().copied().filter(move |role| is_member(user, *role));
-    users.iter().copied().flat_map(roles_of).chain(users.iter().copied()).collect()
+/// Also the server's own: what a member has made in the name of one outlasts his membership.
+fn ordinary_roles() -> Vec<Oid> {
+    catalog::roles().into_iter().filter(|role| !rights::is_superuser(*role)).collect()
 }
 
-fn may_use(role: Oid, relation: Oid) -> bool {
+fn may_use(role: Oid, relation: Oid, ordinary: &[Oid]) -> bool {
+    let all_data = [pg_sys::ROLE_PG_READ_ALL_DATA, pg_sys::ROLE_PG_WRITE_ALL_DATA];
+    // SAFETY: catalog look-ups.
+    let is_member =
+        |user: &Oid| unsafe { *user != role && pg_sys::is_member_of_role_nosuper(*user, role) };
+    // These two may use every table: that counts only while they have a member.
+    let has_rights = !all_data.contains(&role.to_u32()) || ordinary.iter().any(is_member);
     let of_columns = pg_sys::ACL_SELECT | pg_sys::ACL_INSERT | pg_sys::ACL_UPDATE;
     let (mode, any) = (of_columns as pg_sys::AclMode, pg_sys::AclMaskHow::ACLMASK_ANY);
     // SAFETY: catalog look-ups for a relation that the same snapshot has shown.
     unsafe {
         compat::is_owner_of_relation(relation, role)
-            || compat::may_use_relation(relation, role, of_columns | pg_sys::ACL_TRIGGER)
-            || pg_sys::pg_attribute_aclcheck_all(relation, role, mode, any)
-                == pg_sys::AclResult::ACLCHECK_OK
+            || has_rights
+                && (compat::may_use_relation(relation, role, of_columns | pg_sys::ACL_TRIGGER)
+                    || pg_sys::pg_attribute_aclcheck_all(relation, role, mode, any)
+                        == pg_sys::AclResult::ACLCHECK_OK)
     }
 }
 

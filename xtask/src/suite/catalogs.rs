@@ -91,6 +91,10 @@ fn expressions_with_users_types(a: &Arena) -> Result<()> {
         ensure!(refused.to_string().contains("pg_node_tree"), "{refused}");
     }
     a.expect("SELECT count(*) FROM k_user.trees", "1")?;
+    session.run("CREATE TYPE c AS (f int); CREATE TABLE w(c c, CHECK ((c).f IS NULL))")?;
+    let field = "INSERT INTO trees SELECT conbin FROM pg_constraint WHERE conrelid = 'w'::regclass";
+    let refused = session.refused(field)?;
+    ensure!(refused.to_string().contains("pg_node_tree"), "{refused}");
     session.run(
         "CREATE TABLE lists(list pg_mcv_list); INSERT INTO t SELECT FROM generate_series(1, 100);
          CREATE STATISTICS k_own (mcv) ON plain, own FROM t; CREATE STATISTICS k_plain (mcv) ON plain, (-plain) FROM t;
@@ -120,6 +124,13 @@ fn expressions_in_a_superusers_table(a: &Arena) -> Result<()> {
         ("GRANT INSERT ON trees TO k_guest", "trees"),
         ("GRANT INSERT (adbin) ON trees TO PUBLIC", "trees"),
         ("GRANT pg_write_all_data TO k_guest", "trees"),
+        (
+            "ALTER TABLE trees OWNER TO pg_monitor; CREATE TABLE via(LIKE trees); ALTER TABLE via OWNER TO k_guest;
+             CREATE FUNCTION put() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql
+               AS 'BEGIN INSERT INTO k_guest.trees VALUES (NEW.adbin); RETURN NULL; END';
+             CREATE TRIGGER put BEFORE INSERT ON via FOR EACH ROW EXECUTE FUNCTION put()",
+            "via",
+        ),
         ("CREATE VIEW v AS TABLE trees; CREATE VIEW w AS TABLE v; GRANT INSERT ON w TO k_guest", "w"),
         (
             "CREATE TABLE p(LIKE trees) PARTITION BY LIST ((adbin IS NULL)); ALTER TABLE p ATTACH PARTITION trees DEFAULT;

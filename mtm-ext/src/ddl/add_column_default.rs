@@ -182,14 +182,14 @@ fn send(table: pg_sys::Oid, number: i16, column: &[u8], computed: Computed) {
     ]
     .concat();
     let (transaction_time, statement_time) = context::times();
-    let superuser = context::bootstrap_superuser();
     emit(&Message::Statement(Statement {
         rows: Rows::None,
         flags: Flags::NONE,
         transaction_time,
         statement_time,
-        session_user: superuser.clone(),
-        current_user: superuser,
+        // Functions of the table's indexes may be called.
+        session_user: context::identity().session_user,
+        current_user: context::bootstrap_superuser(),
         security_context: 0,
         text: [b"DO LANGUAGE plpgsql ", &literal(&body)[..]].concat(),
         settings: settings().iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect(),

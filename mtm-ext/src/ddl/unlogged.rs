@@ -239,7 +239,7 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
         flags: Flags::NONE,
         transaction_time,
         statement_time,
-        session_user: context::bootstrap_superuser(),
+        session_user: context::identity().session_user,
         current_user: context::role_name(owner.role()),
         security_context: owner.security_context(),
         text: as_database(&format!("DO LANGUAGE plpgsql {}", quoted(&body))),

@@ -18,7 +18,7 @@ use crate::pg::compat::Checked;
 use crate::pg::parse::{self, elements};
 use crate::pg::rights::{self, User};
 use crate::pg::shmem::health::Values;
-use crate::pg::{catalog, next_hook};
+use crate::pg::{catalog, next_hook, proc};
 use crate::report;
 use core::cell::Cell;
 use core::ffi::{CStr, c_char, c_int};
@@ -239,8 +239,10 @@ pub fn repair(owner: User, table: Option<Oid>, statements: &[u8]) {
 pub(super) fn as_owner<R>(table: Oid, work: impl FnOnce(User) -> R) -> R {
     let asker = User::current();
     let _only_reads = OnlyReads::begin();
-    with_settings(|| {
+    let mut lends_session = false;
+    let result = with_settings(|| {
         let owner = User::of_owner(table).past_policies();
+        lends_session = lend_session(owner.role());
         shared_caches::begin(Turn { owner: owner.role(), is_needy: false });
         rights::acting_as(owner, || {
             // SAFETY: inside a transaction, whose abort disconnects after an error.
@@ -250,7 +252,31 @@ pub(super) fn as_owner<R>(table: Oid, work: impl FnOnce(User) -> R) -> R {
             unsafe { pg_sys::SPI_finish() };
             result
         })
-    })
+    });
+    if lends_session {
+        // The server has made the session's user the current one.
+        asker.resume();
+    }
+    result
+}
+
+/// Makes the owner `session_user` in a superuser's session, until [`with_settings`] ends: a function with another role's rights
+/// may ask so whom it serves. Whether it did.
+fn lend_session(owner: Oid) -> bool {
+    let user = User::current();
+    // After an error the server would make the superuser the current user, also within a function that is another role's. A worker
+    // has no former value to get back.
+    let lends = user.security_context() == 0
+        && !proc::is_background_worker()
+        && rights::is_superuser(rights::session_role())
+        && !rights::is_superuser(owner);
+    if lends {
+        // SAFETY: a catalog look-up inside a transaction; the role has a table that is locked.
+        let name = unsafe { CStr::from_ptr(pg_sys::GetUserNameFromId(owner, false)) };
+        set(c"session_authorization", name, pg_sys::GucContext::PGC_USERSET);
+        user.resume();
+    }
+    lends
 }
 
 /// Runs `work` under the settings of all questions. What it changes of any setting is taken back.

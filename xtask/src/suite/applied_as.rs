@@ -21,6 +21,7 @@ checks!("applied_as":
     everybody_may_see_more_than_an_owner,
     functions_found_by_name,
     functions_see_no_superusers_session,
+    nor_where_nodes_do_work_of_their_own,
     everybody_has_no_roles_rights,
     owners_share_no_interpreter,
     policies_hold_for_functions,
@@ -331,6 +332,30 @@ fn functions_see_no_superusers_session(a: &Arena) -> Result<()> {
          UPDATE ap_alice.t SET id = id + 2; DROP TABLE ap_bob.between",
     )?;
     a.expect("SELECT sum(id) FROM ap_alice.t", "7")?;
+    a.run(1, GONE).map(drop)
+}
+
+/// They build indexes anew for a column's default, read the rows of an unlogged table, and compare.
+fn nor_where_nodes_do_work_of_their_own(a: &Arena) -> Result<()> {
+    make_roles(a)?;
+    a.run(
+        1,
+        "SET SESSION AUTHORIZATION ap_alice;
+         CREATE FUNCTION ap_alice.asks(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+           IF session_user <> 'ap_alice' THEN RAISE 'serves %', session_user; END IF; RETURN n; END $$;
+         CREATE FUNCTION ap_alice.differs() RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+           RETURN (current_setting('session_replication_role') = 'replica')::int; END $$;
+         CREATE TABLE ap_alice.t(id int PRIMARY KEY); INSERT INTO ap_alice.t VALUES (1);
+         CREATE INDEX ON ap_alice.t (ap_alice.asks(id)) WHERE id > ap_alice.asks(0);
+         CREATE UNLOGGED TABLE ap_alice.u(id int); CREATE INDEX ON ap_alice.u (id) WHERE id > ap_alice.asks(1)",
+    )?;
+    for change in ["t ADD c int DEFAULT ap_alice.differs() UNIQUE", "u SET LOGGED"] {
+        a.run(1, &format!("SET SESSION AUTHORIZATION ap_alice; ALTER TABLE ap_alice.{change}"))?;
+    }
+    let session = a.on(2)?;
+    let differences = session.one("SELECT count(*) FROM mtm.compare()")?;
+    ensure!(differences == "0", "{differences} differences");
+    ensure!(session.one("SELECT session_user = 'mtm' AND current_user = 'mtm'")? == "t");
     a.run(1, GONE).map(drop)
 }
 

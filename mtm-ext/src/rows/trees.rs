@@ -47,9 +47,15 @@ fn names_users_type(tree: &[u8]) -> bool {
     let number = |word: &[u8]| {
         core::str::from_utf8(word).ok()?.trim_end_matches(['}', ')']).parse::<u32>().ok()
     };
+    // The fields of a record are those of what gives it.
+    let has_fields = words().any(|word| word.ends_with(b"{FIELDSELECT"));
+    let names_type = |field: &[u8]| match field {
+        b":funcid" | b":opno" | b":relid" => has_fields,
+        b":typeMod" => false,
+        _ => field.starts_with(b":") && field.windows(4).any(|part| part == b"type"),
+    };
     words().zip(words().skip(1)).any(|(field, value)| {
-        let is_type = field.starts_with(b":") && field.windows(4).any(|part| part == b"type");
-        is_type && number(value).is_some_and(|oid| oid >= FirstNormalObjectId)
+        names_type(field) && number(value).is_some_and(|oid| oid >= FirstNormalObjectId)
     })
 }
 

@@ -91,10 +91,19 @@ fn expressions_with_users_types(a: &Arena) -> Result<()> {
         ensure!(refused.to_string().contains("pg_node_tree"), "{refused}");
     }
     a.expect("SELECT count(*) FROM k_user.trees", "1")?;
-    session.run("CREATE TYPE c AS (f int); CREATE TABLE w(c c, CHECK ((c).f IS NULL))")?;
-    let field = "INSERT INTO trees SELECT conbin FROM pg_constraint WHERE conrelid = 'w'::regclass";
-    let refused = session.refused(field)?;
-    ensure!(refused.to_string().contains("pg_node_tree"), "{refused}");
+    session.run(
+        "CREATE TYPE c AS (f int); CREATE FUNCTION two(OUT a int, OUT b int) LANGUAGE sql AS 'SELECT 1, 2';
+         CREATE TABLE w(c c CONSTRAINT k_field CHECK ((c).f IS NULL), CONSTRAINT k_out CHECK ((two()).b > 0));
+         CREATE DOMAIN price AS numeric(10, 2) CONSTRAINT k_price CHECK (VALUE > 0)",
+    )?;
+    let copy = |name| {
+        format!("INSERT INTO trees SELECT conbin FROM pg_constraint WHERE conname = '{name}'")
+    };
+    session.run(&copy("k_price"))?;
+    for name in ["k_field", "k_out"] {
+        let refused = session.refused(&copy(name))?;
+        ensure!(refused.to_string().contains("pg_node_tree"), "{name}: {refused}");
+    }
     session.run(
         "CREATE TABLE lists(list pg_mcv_list); INSERT INTO t SELECT FROM generate_series(1, 100);
          CREATE STATISTICS k_own (mcv) ON plain, own FROM t; CREATE STATISTICS k_plain (mcv) ON plain, (-plain) FROM t;

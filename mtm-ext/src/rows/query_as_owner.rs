@@ -18,7 +18,7 @@ use crate::pg::compat::Checked;
 use crate::pg::parse::{self, elements};
 use crate::pg::rights::{self, User};
 use crate::pg::shmem::health::Values;
-use crate::pg::{catalog, next_hook, proc};
+use crate::pg::{catalog, next_hook, proc, session};
 use crate::report;
 use core::cell::Cell;
 use core::ffi::{CStr, c_char, c_int};
@@ -212,7 +212,7 @@ pub fn repair(owner: User, table: Option<Oid>, statements: &[u8]) {
         |table| unsafe { pg_sys::get_rel_relkind(table) } as u8 == pg_sys::RELKIND_MATVIEW;
     // REFRESH reads no value of ours, and its query may write times and money as sessions do.
     let settings = if table.is_some_and(is_view) { &SETTINGS[..OF_NAMES] } else { &SETTINGS };
-    with(settings, || {
+    in_session_of(owner, settings, || {
         // Foreign keys and triggers have done their work on the other nodes.
         set(c"session_replication_role", c"replica", pg_sys::GucContext::PGC_SUSET);
         // Only this process knows what the owner's functions must not do.
@@ -239,10 +239,8 @@ pub fn repair(owner: User, table: Option<Oid>, statements: &[u8]) {
 pub(super) fn as_owner<R>(table: Oid, work: impl FnOnce(User) -> R) -> R {
     let asker = User::current();
     let _only_reads = OnlyReads::begin();
-    let mut lends_session = false;
-    let result = with_settings(|| {
-        let owner = User::of_owner(table).past_policies();
-        lends_session = lend_session(owner.role());
+    let owner = User::of_owner(table).past_policies();
+    in_session_of(owner, &SETTINGS, || {
         shared_caches::begin(Turn { owner: owner.role(), is_needy: false });
         rights::acting_as(owner, || {
             // SAFETY: inside a transaction, whose abort disconnects after an error.
@@ -252,31 +250,34 @@ pub(super) fn as_owner<R>(table: Oid, work: impl FnOnce(User) -> R) -> R {
             unsafe { pg_sys::SPI_finish() };
             result
         })
-    });
-    if lends_session {
-        // The server has made the session's user the current one.
-        asker.resume();
-    }
-    result
+    })
 }
 
-/// Makes the owner `session_user` in a superuser's session, until [`with_settings`] ends: a function with another role's rights
-/// may ask so whom it serves. Whether it did.
-fn lend_session(owner: Oid) -> bool {
-    let user = User::current();
-    // After an error the server would make the superuser the current user, also within a function that is another role's. A worker
-    // has no former value to get back.
+/// As [`with`]. In a superuser's session the owner is `session_user` meanwhile: a function with another role's rights may ask
+/// so whom it serves.
+fn in_session_of<R>(owner: User, settings: &[(&CStr, &CStr)], work: impl FnOnce() -> R) -> R {
+    let (user, session) = (User::current(), rights::session_role());
+    // After an error the server would make the superuser the current user, also within a function that is another role's; and
+    // older ones would forget a SET ROLE. A worker has no former value to get back.
     let lends = user.security_context() == 0
+        && user.role() == session
         && !proc::is_background_worker()
-        && rights::is_superuser(rights::session_role())
-        && !rights::is_superuser(owner);
-    if lends {
-        // SAFETY: a catalog look-up inside a transaction; the role has a table that is locked.
-        let name = unsafe { CStr::from_ptr(pg_sys::GetUserNameFromId(owner, false)) };
-        set(c"session_authorization", name, pg_sys::GucContext::PGC_USERSET);
-        user.resume();
+        && session::login().superuser
+        && rights::is_superuser(session)
+        && !rights::is_superuser(owner.role());
+    if !lends {
+        return with(settings, work);
     }
-    lends
+    // SAFETY: a catalog look-up inside a transaction: a copy, or an ERROR.
+    let name = unsafe { CStr::from_ptr(pg_sys::GetUserNameFromId(owner.role(), false)) };
+    let result = with(settings, || {
+        set(c"session_authorization", name, pg_sys::GucContext::PGC_USERSET);
+        // The server makes the session's user the current one.
+        user.resume();
+        work()
+    });
+    user.resume();
+    result
 }
 
 /// Runs `work` under the settings of all questions. What it changes of any setting is taken back.

@@ -44,7 +44,9 @@ fn without_right() -> Option<Oid> {
     let is_own = user.security_context() & flags == pg_sys::SECURITY_NOFORCE_RLS
         || crate::ddl::watched::is_repairing();
     let current = (!is_own).then(|| user.role());
-    let roles = [Some(rights::outer_role()), current];
+    // A repair lends a superuser's session to the owner.
+    let is_lent = crate::ddl::watched::is_repairing() && session::login().superuser;
+    let roles = [(!is_lent).then(rights::outer_role), current];
     roles.into_iter().flatten().find(|role| !rights::is_superuser(*role) && !may_execute(*role))
 }
 

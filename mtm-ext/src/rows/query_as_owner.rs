@@ -212,6 +212,8 @@ pub fn repair(owner: User, table: Option<Oid>, statements: &[u8]) {
         |table| unsafe { pg_sys::get_rel_relkind(table) } as u8 == pg_sys::RELKIND_MATVIEW;
     // REFRESH reads no value of ours, and its query may write times and money as sessions do.
     let settings = if table.is_some_and(is_view) { &SETTINGS[..OF_NAMES] } else { &SETTINGS };
+    // While the log can still name who repairs.
+    crate::transaction::writes_past_cluster::writes();
     in_session_of(owner, settings, || {
         // Foreign keys and triggers have done their work on the other nodes.
         set(c"session_replication_role", c"replica", pg_sys::GucContext::PGC_SUSET);

@@ -353,9 +353,13 @@ fn nor_where_nodes_do_work_of_their_own(a: &Arena) -> Result<()> {
     for change in ["t ADD c int DEFAULT ap_alice.differs() UNIQUE", "u SET LOGGED"] {
         a.run(1, &format!("SET SESSION AUTHORIZATION ap_alice; ALTER TABLE ap_alice.{change}"))?;
     }
-    let session = admin(a, 2)?;
-    session.run("SET ap.trusts = on; DELETE FROM ap_alice.t; RESET ap.trusts")?;
+    let node = a.cluster.node(2)?;
+    let alone = || node.connect_as(crate::server::DATABASE, "mtm_admin");
+    alone()?.run("SET ap.trusts = on; DELETE FROM ap_alice.t")?;
+    let session = alone()?;
     session.run("SELECT mtm.repair_rows('ap_alice.t')")?;
+    let log = std::fs::read(&node.log)?;
+    ensure!(!String::from_utf8_lossy(&log).contains("\"ap_alice\" writes on this node only"));
     let differences = session.one("SELECT count(*) FROM mtm.compare()")?;
     ensure!(differences == "0", "{differences} differences");
     ensure!(session.one("SELECT session_user = 'mtm' AND current_user = 'mtm'")? == "t");

@@ -1,6 +1,6 @@
 //! Values of the types `pg_node_tree` and `pg_mcv_list` in users' tables.
 //!
-//! They name types by number. On another node that may be any other type's, and `pg_get_expr()` or
+//! They name types and functions by number. On another node that may be any other one's, and `pg_get_expr()` or
 //! `pg_mcv_list_items()` would take a constant for an address, or read a field that a row has not. So such a value travels only
 //! in a table that none but superusers get at, such as their copy of a catalog.
 
@@ -30,32 +30,41 @@ pub(super) fn names_types(of: Oid) -> bool {
 pub(super) fn check(table: Oid, of: Oid, value: &[u8]) {
     let (name, is_users): (_, fn(&[u8]) -> bool) = match of {
         pg_sys::PG_MCV_LISTOID => ("pg_mcv_list", lists_users_values),
-        _ => ("pg_node_tree", names_users_type),
+        _ => ("pg_node_tree", names_users_object),
     };
     if CLOSED.get() == table || !is_users(value) {
         return;
     }
     let (roles, ways) = (ordinary_roles(), ways_to(table));
     if roles.iter().any(|role| ways.iter().any(|way| may_use(*role, *way, &roles))) {
-        bgworker::raise("0A000", &format!("a {name} names a user's type"), "cast it to text");
+        bgworker::raise("0A000", &format!("a {name} names a user's object"), "cast it to text");
     }
     CLOSED.set(table);
 }
 
-fn names_users_type(tree: &[u8]) -> bool {
-    let words = || tree.split(|byte| *byte == b' ');
-    let number = |word: &[u8]| {
-        core::str::from_utf8(word).ok()?.trim_end_matches(['}', ')']).parse::<u32>().ok()
-    };
-    // The fields of a record are those of what gives it.
-    let has_fields = words().any(|word| word.ends_with(b"{FIELDSELECT"));
-    let names_type = |field: &[u8]| match field {
-        b":funcid" | b":opno" | b":relid" => has_fields,
-        b":typeMod" => false,
-        _ => field.starts_with(b":") && field.windows(4).any(|part| part == b"type"),
-    };
-    words().zip(words().skip(1)).any(|(field, value)| {
-        names_type(field) && number(value).is_some_and(|oid| oid >= FirstNormalObjectId)
+/// Every large number counts as an object's, unless its field is known to have others: the server takes the shape of rows from
+/// functions and operators, too, and trusts it.
+fn names_users_object(tree: &[u8]) -> bool {
+    const OTHERS: [&str; 8] = [
+        "location",
+        "stmt_len",
+        "list_start",
+        "list_end",
+        "typmod",
+        "typeMod",
+        "constvalue",
+        "frameOptions",
+    ];
+    let mut field = "";
+    let mut words =
+        tree.split(|byte| *byte == b' ').filter_map(|word| core::str::from_utf8(word).ok());
+    words.any(|word| {
+        if word.starts_with(':') {
+            field = word;
+        }
+        let number = word.trim_matches(['(', ')', '}']).parse::<u32>();
+        number.is_ok_and(|oid| oid >= FirstNormalObjectId)
+            && !OTHERS.iter().any(|other| field.contains(other))
     })
 }
 

@@ -238,7 +238,7 @@ impl RowEncoder {
             }
             let number = plan.described.1;
             match action {
-                "INSERT" => put_row(w.insert(number, plan.columns.len()), plan, &self.new),
+                "INSERT" => put_row(w.insert(number, plan.columns.len()), plan, &self.new, true),
                 "UPDATE" => {
                     w.update(number);
                     if old.is_null() || key_is_same(plan, &self.old, &self.new) {
@@ -246,7 +246,7 @@ impl RowEncoder {
                     } else {
                         put_old(&mut w, plan, &self.old);
                     }
-                    put_row(w.tuple(plan.columns.len()), plan, &self.new);
+                    put_row(w.tuple(plan.columns.len()), plan, &self.new, true);
                 }
                 _ => {
                     let moves = (*(*old).t_data).t_infomask & MOVED == MOVED;
@@ -435,10 +435,10 @@ unsafe fn key_is_same(plan: &SendPlan, old: &Deformed, new: &Deformed) -> bool {
 
 /// # Safety
 /// The row is of this plan's table.
-unsafe fn put_row(mut to: TupleWriter<'_>, plan: &mut SendPlan, row: &Deformed) {
+unsafe fn put_row(mut to: TupleWriter<'_>, plan: &mut SendPlan, row: &Deformed, is_stored: bool) {
     for column in &mut plan.columns {
         // SAFETY: the caller's promise.
-        unsafe { put_value(&mut to, column, row) }
+        unsafe { put_value(&mut to, column, row, is_stored) }
     }
 }
 
@@ -447,18 +447,23 @@ unsafe fn put_row(mut to: TupleWriter<'_>, plan: &mut SendPlan, row: &Deformed) 
 unsafe fn put_old(w: &mut RowWriter<'_>, plan: &mut SendPlan, row: &Deformed) {
     if plan.identity == Identity::Row {
         // SAFETY: the caller's promise.
-        return unsafe { put_row(w.row(plan.columns.len()), plan, row) };
+        return unsafe { put_row(w.row(plan.columns.len()), plan, row, false) };
     }
     let mut to = w.key(plan.keys);
     for column in plan.columns.iter_mut().filter(|c| c.key) {
         // SAFETY: the caller's promise.
-        unsafe { put_value(&mut to, column, row) }
+        unsafe { put_value(&mut to, column, row, false) }
     }
 }
 
 /// # Safety
 /// The row is of this column's table; the current memory context is reset soon.
-unsafe fn put_value(to: &mut TupleWriter<'_>, column: &mut SendColumn, row: &Deformed) {
+unsafe fn put_value(
+    to: &mut TupleWriter<'_>,
+    column: &mut SendColumn,
+    row: &Deformed,
+    is_stored: bool,
+) {
     if row.nulls[column.at] {
         return to.null();
     }
@@ -476,7 +481,8 @@ unsafe fn put_value(to: &mut TupleWriter<'_>, column: &mut SendColumn, row: &Def
             how @ (How::Bytes | How::Tree { .. }) => {
                 let plain = pg_sys::pg_detoast_datum_packed(datum.cast_mut_ptr());
                 let bytes = varlena::varlena_to_byte_slice(plain);
-                if let How::Tree { table, of } = how {
+                // An old row is only compared, and its owner may want to get rid of it.
+                if let (How::Tree { table, of }, true) = (how, is_stored) {
                     trees::check(*table, *of, bytes);
                 }
                 to.binary(bytes);

@@ -7,7 +7,7 @@
 use crate::pg::{bgworker, catalog, compat, rights};
 use core::cell::Cell;
 use core::ptr::null_mut;
-use pgrx::pg_sys::{self, FirstNormalObjectId, Oid};
+use pgrx::pg_sys::{self, FirstUnpinnedObjectId, Oid};
 use std::collections::HashSet;
 
 thread_local! {
@@ -43,15 +43,16 @@ pub(super) fn check(table: Oid, of: Oid, value: &[u8]) {
 }
 
 /// Every large number counts as an object's, unless its field is known to have others: the server takes the shape of rows from
-/// functions and operators, too, and trusts it.
+/// functions and operators, too, and trusts it. What `initdb` makes behind the host's collations differs between nodes as well.
 fn names_users_object(tree: &[u8]) -> bool {
-    const OTHERS: [&str; 8] = [
+    const OTHERS: [&str; 9] = [
         "location",
         "stmt_len",
         "list_start",
         "list_end",
         "typmod",
         "typeMod",
+        "Typmod",
         "constvalue",
         "frameOptions",
     ];
@@ -63,7 +64,7 @@ fn names_users_object(tree: &[u8]) -> bool {
             field = word;
         }
         let number = word.trim_matches(['(', ')', '}']).parse::<u32>();
-        number.is_ok_and(|oid| oid >= FirstNormalObjectId)
+        number.is_ok_and(|oid| oid >= FirstUnpinnedObjectId)
             && !OTHERS.iter().any(|other| field.contains(other))
     })
 }
@@ -74,7 +75,7 @@ fn lists_users_values(list: &[u8]) -> bool {
         return true;
     };
     let mut kinds = rest.as_chunks().0.iter().take(u16::from_ne_bytes(*count).into());
-    kinds.any(|oid| u32::from_ne_bytes(*oid) >= FirstNormalObjectId)
+    kinds.any(|oid| u32::from_ne_bytes(*oid) >= FirstUnpinnedObjectId)
 }
 
 /// Also the server's own: what a member has made in the name of one outlasts his membership.

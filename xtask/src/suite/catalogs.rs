@@ -100,6 +100,11 @@ fn expressions_with_users_types(a: &Arena) -> Result<()> {
         format!("INSERT INTO trees SELECT conbin FROM pg_constraint WHERE conname = '{name}'")
     };
     session.run(&copy("k_price"))?;
+    session.run(
+        "CREATE TABLE n(k information_schema.cardinal_number CONSTRAINT k_initdb CHECK (k > 0))",
+    )?;
+    let refused = session.refused(&copy("k_initdb"))?;
+    ensure!(refused.to_string().contains("pg_node_tree"), "{refused}");
     session.run("CREATE POLICY p ON w USING (EXISTS (SELECT FROM two()))")?;
     let refused = session.refused(
         "INSERT INTO trees SELECT polqual FROM pg_policy WHERE polrelid = 'w'::regclass",

@@ -361,11 +361,12 @@ pub enum Reuse {
 
 impl Reuse {
     fn keeps(self, arena: &Arena) -> bool {
-        // What ordinary roles have or may do in `public` decides as whom peers call everybody's functions.
+        // What ordinary roles have or may do in `public` decides as whom peers call everybody's functions. And while one
+        // may read every table, no catalog can be copied.
         let is_like_new = "
             SELECT pg_database_size(current_database()) < pg_size_bytes('24 MB') AND NOT EXISTS (
               SELECT FROM pg_roles r WHERE NOT rolsuper AND rolname !~ '^pg_'
-                 AND (has_schema_privilege(r.oid, 'public', 'CREATE') OR EXISTS (
+                 AND (has_schema_privilege(r.oid, 'public', 'CREATE') OR pg_has_role(r.oid, 'pg_read_all_data', 'MEMBER') OR EXISTS (
                    SELECT FROM pg_shdepend o JOIN pg_depend d USING (classid, objid)
                     WHERE o.refobjid = r.oid AND o.deptype = 'o' AND d.refobjid = 'public'::regnamespace)))";
         match self {

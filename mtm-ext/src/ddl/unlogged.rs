@@ -293,10 +293,13 @@ fn take(
     let (Some(theirs), Some(owner)) = (found.next(), found.next()) else { return Ok(None) };
     known.check_owner(node, &owner);
     let open = |conn: &mut Conn, query: &str| {
-        conn.query("SELECT pg_temp.mtm_open_on_table($1, $2)", &[&theirs, query]).map(drop)
+        // With exact types, so that no namesake could fit better: the owner's functions run in that session.
+        let open = "SELECT pg_temp.mtm_open_on_table($1::pg_catalog.oid, $2::pg_catalog.text)";
+        conn.query(open, &[&theirs, query]).map(drop)
     };
     let fetch = |conn: &mut Conn| {
-        let fetch = format!("SELECT pg_temp.mtm_fetch_from_table({theirs}, {BATCH})");
+        let fetch =
+            format!("SELECT pg_temp.mtm_fetch_from_table({theirs}::pg_catalog.oid, {BATCH})");
         let rows = conn.query(&fetch, &[])?.into_iter().flatten().flatten().next();
         Ok::<_, ConnError>(rows.unwrap_or_default())
     };

@@ -5,7 +5,8 @@
 //!
 //! Some slots carry a word of a map of the places that are taken, so that going through a large
 //! table with few entries costs little: of every group of 64 slots the first one, a bit per slot;
-//! of every block of 64 groups the second one, a bit per group.
+//! of every block of 64 groups the second one, a bit per group. A second map of the same shape has the entries that
+//! may have changed, so that finding a few among many costs little, too.
 
 use mtm_core::Gid;
 
@@ -19,11 +20,13 @@ pub struct Slot<V> {
     entry: Option<(Gid, V)>,
     /// A word of the map; which one says the slot's place.
     map: u64,
+    /// The same of the map of entries that [`Table::sift`] looks at.
+    watched: u64,
 }
 
 impl<V> Slot<V> {
     /// A free place.
-    pub const FREE: Self = Self { entry: None, map: 0 };
+    pub const FREE: Self = Self { entry: None, map: 0, watched: 0 };
 }
 
 impl<V> Default for Slot<V> {
@@ -102,6 +105,43 @@ impl<'a, V: Copy> Table<'a, V> {
         self.slots[group].map |= 1 << (at % WORD);
         let word = self.block_word(block);
         self.slots[word].map |= 1 << ((group - block) / WORD);
+        self.watch(at);
+    }
+
+    fn watch(&mut self, at: usize) {
+        let (group, block) = (at - at % WORD, at - at % BLOCK);
+        self.slots[group].watched |= 1 << (at % WORD);
+        let word = self.block_word(block);
+        self.slots[word].watched |= 1 << ((group - block) / WORD);
+    }
+
+    /// The value in a slot, which may be anything afterwards.
+    fn change(&mut self, at: usize) -> Option<&mut V> {
+        self.slots[at].entry.as_ref()?;
+        self.watch(at);
+        self.slots[at].entry.as_mut().map(|(_, value)| value)
+    }
+
+    /// The entries for which `is_one` says so, in the order of [`Self::iter`]. It must be the same function of the value
+    /// at each call: one for which it has said no is not looked at again until it may have changed.
+    pub fn sift(&mut self, is_one: impl Fn(&V) -> bool) -> Vec<Gid> {
+        let mut found = Vec::new();
+        for block in (0..self.slots.len()).step_by(BLOCK) {
+            let word = self.block_word(block);
+            for number in bits(self.slots[word].watched) {
+                let group = block + number * WORD;
+                for bit in bits(self.slots[group].watched) {
+                    match &self.slots[group + bit].entry {
+                        Some((gid, value)) if is_one(value) => found.push(*gid),
+                        _ => self.slots[group].watched &= !(1 << bit),
+                    }
+                }
+                if self.slots[group].watched == 0 {
+                    self.slots[word].watched &= !(1 << number);
+                }
+            }
+        }
+        found
     }
 
     fn take(&mut self, at: usize) -> Option<(Gid, V)> {
@@ -133,7 +173,7 @@ impl<'a, V: Copy> Table<'a, V> {
     /// The value of `gid`.
     pub fn get_mut(&mut self, gid: &Gid) -> Option<&mut V> {
         let at = self.find(gid)?;
-        self.slots[at].entry.as_mut().map(|(_, value)| value)
+        self.change(at)
     }
 
     /// The value of `gid`, made by `make` if there is none.
@@ -145,7 +185,7 @@ impl<'a, V: Copy> Table<'a, V> {
         if self.slots[at].entry.is_none() {
             self.put(at, (gid, make()));
         }
-        self.slots[at].entry.as_mut().map(|(_, value)| value).ok_or(TableFull)
+        self.change(at).ok_or(TableFull)
     }
 
     /// Removes `gid`; true if it was there.
@@ -217,7 +257,15 @@ mod tests {
                     model.insert(gid, value);
                 }
                 1 => prop_assert_eq!(table.remove(&gid), model.remove(&gid).is_some()),
-                _ => prop_assert_eq!(table.get_mut(&gid).copied(), model.get(&gid).copied()),
+                _ => prop_assert_eq!(
+                    table.get_mut(&gid).map(|old| core::mem::replace(old, value)),
+                    model.get_mut(&gid).map(|old| core::mem::replace(old, value))
+                ),
+            }
+            if value % 3 == 0 {
+                let even = table.iter().filter(|(_, value)| *value % 2 == 0);
+                let even: Vec<Gid> = even.map(|(gid, _)| *gid).collect();
+                prop_assert_eq!(table.sift(|value| value % 2 == 0), even);
             }
             let all: BTreeMap<_, _> = table.iter().map(|(g, v)| (*g, *v)).collect();
             prop_assert_eq!(&all, &model);
@@ -258,6 +306,23 @@ mod tests {
             compare(BLOCK + more, 1 << 20, ops.clone())?;
             compare(2 * BLOCK + 1, 30, ops)?;
         }
+    }
+
+    #[test]
+    fn what_has_not_changed_is_sifted_once() {
+        let mut slots = vec![Slot::FREE; 1000];
+        let mut table = Table::new(&mut slots);
+        for x in 0..500 {
+            table.entry(gid(x), || x).unwrap();
+        }
+        assert_eq!(table.sift(|x| *x == 7), [gid(7)]);
+        *table.get_mut(&gid(9)).unwrap() = 0;
+        let looks = core::cell::Cell::new(0);
+        table.sift(|x| {
+            looks.set(looks.get() + 1);
+            *x == 7
+        });
+        assert_eq!(looks.get(), 2);
     }
 
     #[test]

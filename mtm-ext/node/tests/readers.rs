@@ -182,7 +182,7 @@ fn promised() -> (Host, Gid) {
     let gid = Gid { origin: node(2), xid: Xid(4), generation: GenNum(1) };
     for input in [Input::Delivered, Input::TryPrepare] {
         one.feed(input(gid));
-        assert_eq!(one.node().promised().count(), 0, "nobody can have decided it");
+        assert_eq!(one.node().promised().len(), 0, "nobody can have decided it");
     }
     one.feed(Input::PrepareDurable(gid));
     (one, gid)
@@ -191,13 +191,13 @@ fn promised() -> (Host, Gid) {
 #[test]
 fn readers_wait_until_they_see_what_is_promised() {
     let (mut one, gid) = promised();
-    assert!(one.node().promised().eq([&gid]));
+    assert!(one.node().promised() == [gid]);
     let message = PeerMessage::Decided(gid, Decree::Commit);
     one.feed(Input::Message { from: node(2), message });
     assert!(one.node().awaits(&gid, Instant(5)), "to be committed is not committed");
     one.feed(Input::Visible(gid));
     assert!(!one.node().awaits(&gid, Instant(5)));
-    assert_eq!(one.node().promised().count(), 0);
+    assert_eq!(one.node().promised().len(), 0);
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn a_client_is_told_of_rows_when_its_own_node_shows_them() {
     }
     one.node().set_readers_wait(true);
     assert_eq!(one.node().unseen(&gid, true), NodeSet::only(node(1)));
-    assert!(one.node().promised().eq([&gid]), "others may show it");
+    assert!(one.node().promised() == [gid], "others may show it");
     one.feed(Input::Visible(gid));
     assert_eq!(one.node().unseen(&gid, true), NodeSet::EMPTY);
     assert_eq!(one.node().unseen(&gid, false), NodeSet::first(3).without(node(1)));

@@ -83,8 +83,7 @@ fn look(state: &mut NodeState, rows: Reach) -> Look {
     let came = proc::now();
     let promises = shmem::header().promises.load(Ordering::Acquire);
     let mut all: Vec<(Awaited, Option<(u32, Reach)>)> = Vec::new();
-    let promised: Vec<Gid> =
-        state.node().map_or_else(Vec::new, |node| node.promised().copied().collect());
+    let promised: Vec<Gid> = state.node().map_or_else(Vec::new, |mut node| node.promised());
     let me = shmem::header().me();
     for gid in promised {
         let changes = if me == Some(gid.origin) {

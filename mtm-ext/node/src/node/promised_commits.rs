@@ -28,8 +28,11 @@ impl Node<'_> {
     }
 
     /// What may be committed, seen elsewhere and told to clients, and readers here do not see yet.
-    pub fn promised(&self) -> impl Iterator<Item = &Gid> {
-        self.table.iter().filter_map(|(gid, entry)| self.is_promised(entry).then_some(gid))
+    ///
+    /// Statements ask for it under the node's lock: what is finished and not forgotten yet costs them nothing.
+    pub fn promised(&mut self) -> Vec<Gid> {
+        let is_promised = self.rule_of_promises();
+        self.table.sift(is_promised)
     }
 
     /// Whether a reader who came at this time goes on waiting for a transaction that was promised then.
@@ -43,16 +46,20 @@ impl Node<'_> {
     }
 
     fn is_promised(&self, entry: &Entry) -> bool {
-        match &entry.role {
+        self.rule_of_promises()(entry)
+    }
+
+    fn rule_of_promises(&self) -> impl Fn(&Entry) -> bool + use<> {
+        let (misses_told, misses_votes) =
+            (self.planted(Bug::ReadTold), self.planted(Bug::ReadPromised));
+        move |entry| match &entry.role {
             // The others have been told, and may show it.
             Role::Own(own) => {
-                own.is_told()
-                    && own.missing().contains(own.gid().origin)
-                    && !self.planted(Bug::ReadTold)
+                own.is_told() && own.missing().contains(own.gid().origin) && !misses_told
             }
             Role::Peer(peer) => {
                 (peer.is_undecided() || peer.state() == ParticipantState::Committing(false))
-                    && !self.planted(Bug::ReadPromised)
+                    && !misses_votes
             }
         }
     }

@@ -50,7 +50,7 @@ impl Readers {
 impl Host {
     /// Whether a reader who comes now waits for the transaction.
     pub(crate) fn promises(&mut self, gid: &Gid) -> bool {
-        Node::new(&mut self.core, &mut self.slots).promised().any(|promised| promised == gid)
+        Node::new(&mut self.core, &mut self.slots).promised().contains(gid)
     }
 }
 
@@ -71,8 +71,8 @@ impl World {
     /// a transaction that it sees.
     pub(super) fn missed_by_who_waits(&mut self, x: usize) -> Option<Gid> {
         let host = &mut self.hosts[x];
-        let machine = Node::new(&mut host.core, &mut host.slots);
-        let promised: Vec<Gid> = machine.promised().copied().collect();
+        let mut machine = Node::new(&mut host.core, &mut host.slots);
+        let promised = machine.promised();
         let (host, oracle) = (&self.hosts[x], &mut self.oracle);
         let sees = |gid: &Gid| host.shows(gid) || promised.contains(gid);
         if let Some(gid) = oracle.acknowledged.iter().find(|gid| !sees(gid)) {
@@ -114,7 +114,7 @@ impl World {
     /// Who waits goes on without what is not decided: nobody may have seen it or been told of it before.
     pub(super) fn check_waiting(&mut self, x: usize) {
         let host = &mut self.hosts[x];
-        let machine = Node::new(&mut host.core, &mut host.slots);
+        let mut machine = Node::new(&mut host.core, &mut host.slots);
         let Readers { queues, left } = &mut host.readers;
         let (mut passed, mut goes_on) = (Vec::new(), false);
         queues.retain(|promise @ (gid, _), queue| {
@@ -122,7 +122,7 @@ impl World {
             if done == 0 {
                 return true;
             }
-            if machine.promised().any(|promised| promised == gid) {
+            if machine.promised().contains(gid) {
                 passed.extend(core::iter::repeat_n(*promise, done));
             }
             for reader in queue.drain(..done) {

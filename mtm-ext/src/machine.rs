@@ -292,6 +292,7 @@ fn route(
                 }
             }
             Effect::WriteCommit(gid) => {
+                state.expect_again(*gid);
                 tell_backend(state, gid, wakes, |b| b.commit = true);
                 if is_told(state, gid) {
                     state.hide_group(*gid);

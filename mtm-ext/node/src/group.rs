@@ -7,8 +7,14 @@
 //! who lets its next turn pass loses a whole flush. So there they leave whenever it is free.
 //!
 //! An announcement costs more processor time than a transaction in it. So where more sessions commit than there are processors,
-//! announcements are paced.
+//! announcements are paced, and wait for sessions that are about to commit again.
 
+mod company;
+mod trial;
+
+pub use company::Rhythm;
+
+use company::Company;
 use core::num::NonZeroU32;
 use mtm_core::Instant;
 
@@ -21,6 +27,8 @@ pub const MOST: u32 = 32;
 pub const PATIENCE_US: u64 = 1_000;
 /// Paced announcements follow each other after so long, divided by the number of processors.
 const PACE_US: u64 = 6_000;
+/// So many share the cost of an announcement well enough: they wait for no more company.
+const ENOUGH: u32 = 16;
 /// For a flush nobody waits longer: its process may stand still, or have failed before it.
 const FLUSH_US: u64 = 20_000;
 
@@ -56,6 +64,7 @@ pub struct Groups {
     flushing: Option<(i32, Instant)>,
     /// The last flush took longer than anybody gathers for.
     is_slow: bool,
+    company: Company,
 }
 
 impl Default for Groups {
@@ -79,11 +88,24 @@ impl Groups {
             gathering: None,
             flushing: None,
             is_slow: false,
+            company: Company::NONE,
         }
     }
 
-    /// A transaction wants to be announced.
-    pub const fn arrive(&mut self, who: i32, now: Instant) -> Arrival {
+    /// The commit of a session's transaction is decided, after it was under way for so long. Before [`Self::decided`].
+    pub fn committed(&mut self, who: i32, rhythm: &mut Rhythm, took_us: u64, now: Instant) {
+        if self.pace_us().is_some() {
+            self.company.committed(who, rhythm, took_us, now);
+        }
+    }
+
+    /// A session is about to [arrive](Self::arrive).
+    pub fn returns(&mut self, who: i32, rhythm: &mut Rhythm, now: Instant) {
+        self.company.returns(who, rhythm, self.gathering.is_some(), now);
+    }
+
+    /// A transaction wants to be announced. It may be the one for which a leader has waited: see [`Self::ready`].
+    pub fn arrive(&mut self, who: i32, now: Instant) -> Arrival {
         let has_room = self.has_room(now);
         match &mut self.gathering {
             Some(gathering) if gathering.members < MOST => {
@@ -103,7 +125,7 @@ impl Groups {
     }
 
     /// Whether those who gather with this leader leave now; that is one more under way then.
-    pub const fn leave(&mut self, leader: i32, now: Instant) -> bool {
+    pub fn leave(&mut self, leader: i32, now: Instant) -> bool {
         match self.gathering {
             Some(gathering) if gathering.leader == leader => {
                 let is_busy =
@@ -126,18 +148,22 @@ impl Groups {
 
     /// After how many microseconds a leader who may not leave asks again, unless it is woken.
     #[must_use]
-    pub const fn patience_us(&self, now: Instant) -> u64 {
-        if self.is_early(now) { self.due.since(now) } else { PATIENCE_US }
+    pub fn patience_us(&self, now: Instant) -> u64 {
+        self.held_until(now).map_or(PATIENCE_US, |until| until.since(now))
     }
 
-    const fn is_impatient(&self, gathering: Gathering, now: Instant) -> bool {
+    fn is_impatient(&self, gathering: Gathering, now: Instant) -> bool {
         now.since(gathering.since) >= PATIENCE_US && !self.is_early(now)
     }
 
-    /// Whether announcements are paced, and the next one is not due.
-    const fn is_early(&self, now: Instant) -> bool {
+    fn is_early(&self, now: Instant) -> bool {
+        self.held_until(now).is_some()
+    }
+
+    /// Until when the next announcement waits for its turn, or for company, since processors are scarce.
+    fn held_until(&self, now: Instant) -> Option<Instant> {
         let gone = match self.under_way {
-            0 => return false,
+            0 => 0,
             1 => self.sizes[0],
             more => self.sizes[0] + self.sizes[1] + (more - 2),
         };
@@ -145,29 +171,36 @@ impl Groups {
             Some(gathering) => gathering.members,
             None => 1,
         };
-        gone + waiting > self.processors.get() && now.0 < self.due.0
+        let are_many = |expected| gone + waiting + expected > self.processors.get();
+        let paced = (gone > 0 && are_many(0) && now < self.due).then_some(self.due);
+        let (expected, until) = self.company.awaited(now);
+        let wants_company = expected > 0 && waiting < ENOUGH && are_many(expected);
+        paced.max(wants_company.then_some(until))
     }
 
-    const fn depart(&mut self, who: i32, members: u32, now: Instant) {
+    /// The time between paced announcements; `None` with so many processors that no timer is that fine.
+    fn pace_us(&self) -> Option<u64> {
+        Some(PACE_US / u64::from(self.processors.get())).filter(|us| *us >= PATIENCE_US)
+    }
+
+    fn depart(&mut self, who: i32, members: u32, now: Instant) {
         self.sizes = [members, self.sizes[0]];
-        let pace_us = PACE_US / self.processors.get() as u64;
-        // No timer is finer.
-        self.due = if pace_us >= PATIENCE_US { now.plus_us(pace_us) } else { Instant(0) };
+        self.due = self.pace_us().map_or(Instant(0), |us| now.plus_us(us));
         self.under_way += 1;
         self.flushing = Some((who, now));
     }
 
-    const fn has_room(&self, now: Instant) -> bool {
+    fn has_room(&self, now: Instant) -> bool {
         !self.is_early(now)
             && (self.under_way < UNDER_WAY || self.is_slow && self.flushing.is_none())
     }
 
-    const fn may_leave(&self, gathering: Gathering, now: Instant) -> bool {
+    fn may_leave(&self, gathering: Gathering, now: Instant) -> bool {
         self.has_room(now) || gathering.members >= MOST
     }
 
     /// The announcement of this process is durable. Returns the leader who may leave for that.
-    pub const fn flushed(&mut self, who: i32, now: Instant) -> Option<i32> {
+    pub fn flushed(&mut self, who: i32, now: Instant) -> Option<i32> {
         match self.flushing {
             Some((last, since)) if last == who => {
                 (self.flushing, self.is_slow) = (None, now.since(since) >= PATIENCE_US);
@@ -206,8 +239,14 @@ impl Groups {
     }
 
     /// One that was under way is decided, or over. Returns the leader who may leave for that.
-    pub const fn decided(&mut self, now: Instant) -> Option<i32> {
+    pub fn decided(&mut self, now: Instant) -> Option<i32> {
         self.under_way = self.under_way.saturating_sub(1);
+        self.ready(now)
+    }
+
+    /// The leader who may leave now.
+    #[must_use]
+    pub fn ready(&self, now: Instant) -> Option<i32> {
         match self.gathering {
             Some(gathering) if self.may_leave(gathering, now) => Some(gathering.leader),
             _ => None,
@@ -288,17 +327,71 @@ mod tests {
         assert_eq!(groups.decided(Instant(9 + PATIENCE_US)), Some(3), "nothing is under way");
     }
 
+    /// A server with two processors on which waiting for company has paid, and its sessions 0, 1, ... with these usual
+    /// pauses. Their commits have just been decided.
+    fn after_commits<const N: usize>(pauses_us: [u64; N]) -> (Groups, [Rhythm; N]) {
+        let mut groups = Groups::with_processors(NonZeroU32::new(2).unwrap());
+        groups.company = Company::paying();
+        let mut rhythms = pauses_us.map(Rhythm::of);
+        for (who, rhythm) in (0..).zip(&mut rhythms) {
+            groups.committed(who, rhythm, 5_000, Instant(0));
+        }
+        (groups, rhythms)
+    }
+
+    fn back(groups: &mut Groups, rhythms: &mut [Rhythm], who: u8, at_us: u64) -> Arrival {
+        groups.returns(who.into(), &mut rhythms[usize::from(who)], Instant(at_us));
+        groups.arrive(who.into(), Instant(at_us))
+    }
+
+    #[test]
+    fn who_was_answered_together_leaves_together() {
+        let (mut groups, mut rhythms) = after_commits([1_000; 3]);
+        assert_eq!(back(&mut groups, &mut rhythms, 0, 600), Arrival::Leads);
+        assert_eq!(back(&mut groups, &mut rhythms, 1, 900), Arrival::Follows(0));
+        assert_eq!(groups.ready(Instant(900)), None);
+        assert!(!groups.leave(0, Instant(700 + PATIENCE_US)));
+        assert_eq!(back(&mut groups, &mut rhythms, 2, 1_800), Arrival::Follows(0));
+        assert_eq!(groups.ready(Instant(1_800)), Some(0), "nobody else is expected");
+    }
+
+    #[test]
+    fn who_does_not_come_is_not_waited_for_long() {
+        let (mut groups, mut rhythms) = after_commits([1_000; 3]);
+        assert_eq!(back(&mut groups, &mut rhythms, 0, 1_000), Arrival::Leads);
+        assert_eq!(groups.patience_us(Instant(1_000)), 2_000);
+        assert!(groups.leave(0, Instant(3_000)));
+    }
+
+    #[test]
+    fn nobody_waits_for_slower_sessions_or_for_few() {
+        let (mut groups, mut rhythms) = after_commits([200, 4_000, 4_000]);
+        assert_eq!(back(&mut groups, &mut rhythms, 0, 200), Arrival::Alone);
+        let (mut groups, mut rhythms) = after_commits([1_000; 2]);
+        assert_eq!(back(&mut groups, &mut rhythms, 0, 600), Arrival::Alone);
+        let (mut groups, mut rhythms) = after_commits([2 * company::LONGEST_US; 3]);
+        assert_eq!(back(&mut groups, &mut rhythms, 0, 19_000), Arrival::Alone);
+    }
+
     proptest! {
         /// Whatever happens, everybody who gathers has a leader that can leave, and nothing is
         /// counted for ever.
         #[test]
         fn nobody_is_left_behind(steps in proptest::collection::vec((0u8..6, 0i32..40), 1..200), processors in 1u32..9) {
             let mut groups = Groups::with_processors(NonZeroU32::new(processors).unwrap());
+            groups.company = Company::paying();
+            let mut rhythms = [Rhythm::of(1_000); 40];
             let (mut under_way, mut now) = (0u32, 0);
             let mut led: BTreeMap<i32, BTreeSet<i32>> = BTreeMap::new();
             for (step, who) in steps {
                 now += 100;
                 let busy = led.contains_key(&who) || led.values().any(|f| f.contains(&who));
+                let rhythm = &mut rhythms[who.unsigned_abs() as usize];
+                match step {
+                    0 | 1 if !busy => groups.returns(who, rhythm, Instant(now)),
+                    3 if !busy => groups.committed(who, rhythm, 5_000, Instant(now)),
+                    _ => {}
+                }
                 match step {
                     0 | 1 if !busy => match groups.arrive(who, Instant(now)) {
                         Arrival::Alone => under_way += 1,

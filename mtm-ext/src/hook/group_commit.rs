@@ -54,7 +54,12 @@ pub(super) fn decide(xid: LocalXid) -> Lsn {
     commit::make_ready();
     let locked = prepared_by_crash::tables().and_then(|tables| Locked::new(&tables));
     HAS_ARRIVED.set(true);
-    let decided = match shmem::node(|state| state.arrive(xid.short(), commit::tables(), locked)) {
+    let (arrival, ready) = shmem::node(|state| {
+        (state.arrive(xid.short(), commit::tables(), locked), state.groups.ready(proc::now()))
+    });
+    // This may be the one for whom it has waited.
+    ready.filter(|leader| *leader != proc::my_procno()).into_iter().for_each(proc::wake);
+    let decided = match arrival {
         Arrival::Alone => None,
         Arrival::Leads => lead(xid),
         Arrival::Follows(_) => follow(),

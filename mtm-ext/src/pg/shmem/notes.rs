@@ -6,7 +6,7 @@ use crate::pg::proc::{self, ProcNo};
 use crate::pg::xact;
 use mtm_core::{GenNum, Gid, Instant, NodeId, NodeSet, Token};
 use mtm_generations as generations;
-use mtm_node::group::{Arrival, Groups};
+use mtm_node::group::{Arrival, Groups, Rhythm};
 use mtm_node::message::{MAX_TEXT, Refusal};
 use mtm_node::reach::Reach;
 use mtm_node::table::{Slot, Table};
@@ -128,6 +128,10 @@ pub struct Backend {
     pub emits: (i32, u32),
     /// It is one of the announcements that are under way.
     pub under_way: bool,
+    /// Since when.
+    pub departed: Instant,
+    /// How soon this process commits again.
+    pub rhythm: Rhythm,
     /// It goes with another process' transaction.
     pub follows: Option<Follower>,
     /// It is one of a group whose commit is told, or whose record is written by now, and nobody here sees it yet.
@@ -226,6 +230,8 @@ impl Backend {
         listens: 0,
         emits: (0, 0),
         under_way: false,
+        departed: Instant(0),
+        rhythm: Rhythm::NONE,
         follows: None,
         hidden: false,
         changes: None,
@@ -410,14 +416,24 @@ impl NodeState {
     /// Frees this process' place, or takes it for a transaction.
     pub fn occupy(&mut self, gid: Option<Gid>) {
         let at = proc::my_procno() as usize;
-        let Backend { under_way, listens, emits, of_nodes, changes, .. } = self.backends[at];
+        let Backend { under_way, departed, rhythm, listens, emits, of_nodes, changes, .. } =
+            self.backends[at];
         let changes = changes.filter(|_| gid.is_some());
         if under_way && gid.is_none() {
             self.groups.decided(proc::now());
         }
         let under_way = under_way && gid.is_some();
-        self.backends[at] =
-            Backend { gid, under_way, listens, emits, of_nodes, changes, ..Backend::FREE };
+        self.backends[at] = Backend {
+            gid,
+            under_way,
+            departed,
+            rhythm,
+            listens,
+            emits,
+            of_nodes,
+            changes,
+            ..Backend::FREE
+        };
         self.refusals[at] = None;
         self.note_busy();
         if gid.is_some() {
@@ -452,7 +468,10 @@ impl NodeState {
         self.mine().follows = None;
         self.note_busy();
         self.applications[proc::my_procno() as usize].winner = None;
-        let arrival = self.groups.arrive(proc::my_procno(), proc::now());
+        let (me, now) = (proc::my_procno(), proc::now());
+        self.groups.returns(me, &mut self.backends[me as usize].rhythm, now);
+        self.mine().departed = now;
+        let arrival = self.groups.arrive(me, now);
         match arrival {
             Arrival::Alone => self.mine().under_way = true,
             Arrival::Leads => {}
@@ -487,6 +506,7 @@ impl NodeState {
             return None;
         }
         self.mine().under_way = true;
+        self.mine().departed = proc::now();
         let led = self.led_by(me);
         let gathers = |at: ProcNo| {
             let follows = &mut self.backends[at as usize].follows;
@@ -532,6 +552,18 @@ impl NodeState {
     /// Processes whose transactions are announced under this name by others.
     pub fn followers_of(&self, gid: Gid) -> impl Iterator<Item = ProcNo> + use<> {
         self.busy_where(|b| b.follows.and_then(Follower::gid) == Some(gid)).into_iter()
+    }
+
+    /// The commit of this transaction is decided: its sessions may soon commit again.
+    pub fn expect_again(&mut self, gid: Gid) {
+        let Some((leader, backend)) = self.backend_of(&gid).filter(|(_, b)| b.under_way) else {
+            return;
+        };
+        let now = proc::now();
+        let took_us = now.since(backend.departed);
+        for at in self.followers_of(gid).chain([leader]) {
+            self.groups.committed(at, &mut self.backends[at as usize].rhythm, took_us, now);
+        }
     }
 
     /// The commit of this transaction is told. If it is a group, readers wait for each of its members from here on.

@@ -9,7 +9,7 @@
 use super::acl::{self, Acl};
 use super::{everywhere, message};
 use crate::pg::parse::{bytes, c_text};
-use crate::pg::{bgworker, catalog, session};
+use crate::pg::{bgworker, catalog, session, xact};
 use mtm_logrep::ddl::Message;
 use mtm_logrep::sequences::{self, Holders};
 use mtm_node::protocol::Protocol;
@@ -49,15 +49,9 @@ fn setters(acl: &Acl) -> impl Iterator<Item = Oid> {
     acl.items.iter().flatten().filter(sets).map(|item| item.ai_grantee)
 }
 
-/// Sees also what transactions in progress have written.
-fn dirty() -> pg_sys::SnapshotData {
-    let snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
-    pg_sys::SnapshotData { snapshot_type, ..pg_sys::SnapshotData::default() }
-}
-
 /// The rights as they are, and as they are about to be.
 fn versions(sequence: Oid) -> Vec<Acl> {
-    acl::read_as_of(&mut dirty(), pg_sys::RelationRelationId, sequence)
+    acl::read_as_of(&mut xact::dirty_snapshot(), pg_sys::RelationRelationId, sequence)
 }
 
 /// The role of this name, or the one that is about to have it.
@@ -68,8 +62,9 @@ fn role(name: &[u8]) -> Option<Oid> {
     // SAFETY: look-ups inside a transaction; rows of this catalog have this layout.
     unsafe {
         let mut found = pg_sys::get_role_oid(c_text(name).as_ptr(), true);
+        let mut dirty = xact::dirty_snapshot();
         let exists = found != pg_sys::InvalidOid
-            || catalog::scan(pg_sys::AuthIdRelationId, None, [], &mut dirty(), |row| {
+            || catalog::scan(pg_sys::AuthIdRelationId, None, [], &mut dirty, |row| {
                 let role = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_authid>();
                 found = role.oid;
                 bytes(role.rolname.data.as_ptr()) == name

@@ -12,7 +12,7 @@ use pgrx::pg_sys;
 use super::target::{self, Target};
 use super::{keyless_scan, types};
 use crate::pg::catalog::key_index;
-use crate::pg::compat;
+use crate::pg::{compat, xact};
 
 /// What became of a search.
 #[derive(Clone, Copy, Debug)]
@@ -162,8 +162,7 @@ impl IndexFinder {
         unsafe {
             let form = (*index).rd_index;
             let count = usize::from((*form).indnkeyatts as u16);
-            let mut dirty = Box::new(pg_sys::SnapshotData::default());
-            dirty.snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
+            let mut dirty = Box::new(xact::dirty_snapshot());
             let attnums = (*form).indkey.values.as_slice(count);
             let (mut keys, mut columns) = (Vec::with_capacity(count), Vec::with_capacity(count));
             for (i, attnum) in attnums.iter().enumerate() {
@@ -367,12 +366,6 @@ fn busy(dirty: &pg_sys::SnapshotData) -> Option<pg_sys::TransactionId> {
     [dirty.xmin, dirty.xmax].into_iter().find(|xid| *xid != invalid)
 }
 
-/// A snapshot that sees what others are doing, and tells who.
-pub(super) fn dirty() -> pg_sys::SnapshotData {
-    let snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
-    pg_sys::SnapshotData { snapshot_type, ..pg_sys::SnapshotData::default() }
-}
-
 /// Whether the row just found can be changed, or who holds it.
 ///
 /// # Safety
@@ -420,7 +413,7 @@ pub(super) unsafe fn scan(
 ) -> Match {
     // SAFETY: the scan ends here; by then the slot is empty, or has fetched its row itself.
     unsafe {
-        let mut dirty = dirty();
+        let mut dirty = xact::dirty_snapshot();
         let scan = pg_sys::table_beginscan(rel, &mut dirty, 0, ptr::null_mut());
         let forward = pg_sys::ScanDirection::ForwardScanDirection;
         let mut answer = Match::None;

@@ -7,7 +7,7 @@
 //! What is remembered is where to look, never an answer: rows may have changed since, and those that
 //! others have moved are found when the table is read once more.
 
-use crate::pg::compat;
+use crate::pg::{compat, xact};
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 
@@ -172,7 +172,7 @@ impl Passed {
             while at != END {
                 pgrx::check_for_interrupts!();
                 let Row { mut tid, before, .. } = self.rows[at as usize];
-                let mut dirty = find::dirty();
+                let mut dirty = xact::dirty_snapshot();
                 if pg_sys::table_tuple_fetch_row_version(rel, &mut tid, &mut dirty, found) {
                     let hash = self.hash(found);
                     // In its place: the number of rows does not grow.
@@ -236,7 +236,7 @@ impl Passed {
         let mut at = self.heads.get(&hash).copied().unwrap_or(END);
         while at != END {
             let Row { mut tid, before, .. } = self.rows[at as usize];
-            let mut dirty = find::dirty();
+            let mut dirty = xact::dirty_snapshot();
             // SAFETY: the caller's promise; a place without a visible row is an answer, too.
             let answer = unsafe {
                 match pg_sys::table_tuple_fetch_row_version(rel, &mut tid, &mut dirty, found) {
@@ -278,7 +278,7 @@ impl Passed {
             }
             let end = self.next.saturating_add(STRETCH).min(blocks);
             let (mut first, mut last) = (place(self.next, 1), place(end - 1, u16::MAX));
-            let mut dirty = find::dirty();
+            let mut dirty = xact::dirty_snapshot();
             let scan = pg_sys::table_beginscan_tidrange(rel, &mut dirty, &mut first, &mut last);
             let forward = pg_sys::ScanDirection::ForwardScanDirection;
             while pg_sys::table_scan_getnextslot_tidrange(scan, forward, slot) {

@@ -7,6 +7,7 @@ use super::new_rows::{self, Source};
 use super::{Policy, Purpose, Strength, check_options, compat, hidden, lock_at, with_watched};
 use crate::locks::shared_rows;
 use crate::pg::parse::elements;
+use crate::pg::xact;
 use core::ffi::c_int;
 use pgrx::pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY as KEY;
 use pgrx::pg_sys::{self, CmdType, WCOKind};
@@ -188,10 +189,7 @@ unsafe fn replaced_row(
 /// # Safety
 /// The slot has a row of the open table.
 unsafe fn is_newest(info: *mut pg_sys::ResultRelInfo, row: *mut pg_sys::TupleTableSlot) -> bool {
-    let mut dirty = pg_sys::SnapshotData {
-        snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY,
-        ..Default::default()
-    };
+    let mut dirty = xact::dirty_snapshot();
     // SAFETY: the caller's promise.
     unsafe {
         let (table, mut place) = ((*info).ri_RelationDesc, (*row).tts_tid);

@@ -4,7 +4,7 @@
 
 use super::row_names::{Table, hidden};
 use crate::pg::callbacks::{Got, Policy, callbacks};
-use crate::pg::{compat, lockwait, memory, proc};
+use crate::pg::{compat, lockwait, memory, proc, xact};
 use mtm_node::lock_manager::{Purpose, Row, Span, Strength};
 use pgrx::pg_sys::{self, Datum, ItemPointerData, Oid};
 
@@ -104,10 +104,7 @@ impl Entry<'_> {
     /// # Safety
     /// As [`Self::lock`].
     unsafe fn met(&self) -> Option<Met> {
-        let mut dirty = pg_sys::SnapshotData {
-            snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY,
-            ..Default::default()
-        };
+        let mut dirty = xact::dirty_snapshot();
         // SAFETY: the caller's promise. The scan and the slot end here; the scan writes into the snapshot. What the keys'
         // functions keep goes with a memory of their own.
         unsafe {

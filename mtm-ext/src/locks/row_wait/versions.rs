@@ -4,7 +4,7 @@
 
 use super::row_names::Table;
 use crate::pg::callbacks::{Got, Policy, callbacks};
-use crate::pg::{lockwait, proc};
+use crate::pg::{lockwait, proc, xact};
 use mtm_node::lock_manager::{Purpose, Row, Strength};
 use pgrx::pg_sys::{self, ItemPointerData, TM_Result, TransactionId};
 
@@ -89,10 +89,7 @@ impl Reader {
     /// # Safety
     /// As [`Self::name`].
     unsafe fn newest(&self, mut place: ItemPointerData) -> Option<Version> {
-        let mut dirty = pg_sys::SnapshotData {
-            snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY,
-            ..Default::default()
-        };
+        let mut dirty = xact::dirty_snapshot();
         // SAFETY: the caller's promise; the scan ends here.
         unsafe {
             let scan = pg_sys::table_beginscan_tid(self.relation, &raw mut dirty);

@@ -196,3 +196,9 @@ pub fn keeping_locks<R>(work: impl FnOnce() -> R) -> R {
     };
     work()
 }
+
+/// A snapshot that sees what transactions in progress have written. A scan notes in it whose the last row was.
+pub fn dirty_snapshot() -> pg_sys::SnapshotData {
+    let snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
+    pg_sys::SnapshotData { snapshot_type, ..pg_sys::SnapshotData::default() }
+}

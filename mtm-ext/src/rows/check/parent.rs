@@ -6,7 +6,7 @@
 //! usual load of a parent table, are not waited for.
 
 use crate::pg::rights::{self, User};
-use crate::pg::sys;
+use crate::pg::{sys, xact};
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
 
@@ -309,8 +309,7 @@ impl Probe {
             let rel = pg_sys::table_open(table, LOCK);
             let index = pg_sys::index_open(index, LOCK);
             let slot = pg_sys::table_slot_create(rel, core::ptr::null_mut());
-            let mut dirty = Box::new(pg_sys::SnapshotData::default());
-            dirty.snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
+            let mut dirty = Box::new(xact::dirty_snapshot());
             let scan = compat::begin_index_scan(rel, index, &mut *dirty, shape.columns.len());
             let keys = shape.columns.iter().enumerate().map(|(i, column)| {
                 let mut key = pg_sys::ScanKeyData::default();

@@ -245,6 +245,44 @@ pub unsafe fn find(
     None
 }
 
+/// An element of `ReorderBuffer.by_txn`.
+#[repr(C)]
+struct Numbered {
+    xid: pg_sys::TransactionId,
+    txn: *mut pg_sys::ReorderBufferTXN,
+}
+
+/// The (sub)transaction with this number, unless it has ended or is not known yet.
+///
+/// # Safety
+/// `reorder` is live.
+pub unsafe fn numbered(
+    reorder: *mut pg_sys::ReorderBuffer,
+    xid: pg_sys::TransactionId,
+) -> Option<*mut pg_sys::ReorderBufferTXN> {
+    let (key, find) = ((&raw const xid).cast(), pg_sys::HASHACTION::HASH_FIND);
+    // SAFETY: the caller's promise; the table is keyed by such numbers.
+    unsafe {
+        let found = pg_sys::hash_search((*reorder).by_txn, key, find, core::ptr::null_mut());
+        found.cast::<Numbered>().as_ref().map(|found| found.txn)
+    }
+}
+
+/// The same, or the transaction that it is a part of.
+///
+/// # Safety
+/// As [`numbered`].
+pub unsafe fn top_level(
+    reorder: *mut pg_sys::ReorderBuffer,
+    xid: pg_sys::TransactionId,
+) -> Option<*mut pg_sys::ReorderBufferTXN> {
+    // SAFETY: the caller's promise; the first record of a subtransaction says whose it is, before it is decoded.
+    unsafe {
+        let txn = numbered(reorder, xid)?;
+        Some(if (*txn).toptxn.is_null() { txn } else { (*txn).toptxn })
+    }
+}
+
 /// What the plugin's own pointer in a transaction points to, if anything.
 static SENT: u8 = 0;
 

@@ -70,28 +70,18 @@ unsafe extern "C-unwind" fn decode(ctx: Context, buffer: *mut pg_sys::XLogRecord
     }
 }
 
-/// An element of `ReorderBuffer.by_txn`.
-#[repr(C)]
-struct Numbered {
-    xid: pg_sys::TransactionId,
-    txn: *mut pg_sys::ReorderBufferTXN,
-}
-
 /// Forgets what was noted since the subtransaction began: until its end nothing else of the
 /// transaction ran.
 ///
 /// # Safety
 /// `reorder` is live and nothing of it is being replayed.
 unsafe fn forget(reorder: *mut pg_sys::ReorderBuffer, xid: pg_sys::TransactionId) {
-    // SAFETY: the table is keyed by such numbers; `tuplecids` is a circular list whose links are the
+    // SAFETY: the caller's promise; `tuplecids` is a circular list whose links are the
     // `node` fields of changes, in the order of the log. Such a change owns nothing, nor does it
     // count as used memory.
     unsafe {
-        let find = pg_sys::HASHACTION::HASH_FIND;
-        let key = (&raw const xid).cast();
-        let found = pg_sys::hash_search((*reorder).by_txn, key, find, core::ptr::null_mut());
-        let Some(found) = found.cast::<Numbered>().as_ref() else { return };
-        let (first, top) = ((*found.txn).first_lsn, (*found.txn).toptxn);
+        let Some(txn) = reorder_buffer::numbered(reorder, xid) else { return };
+        let (first, top) = ((*txn).first_lsn, (*txn).toptxn);
         if top.is_null() {
             return;
         }

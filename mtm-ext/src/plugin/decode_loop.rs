@@ -9,7 +9,7 @@
 //! for a peer that does not read, and serves its answers and the timeouts meanwhile. `sent_lsn` is
 //! behind by what one turn decodes at most; a peer that is told an older place confirms less.
 
-use super::{Context, moves};
+use super::{Context, moves, tried_rows};
 use crate::pg::proc;
 use core::cell::Cell;
 use core::ffi::c_char;
@@ -58,6 +58,7 @@ pub(super) unsafe fn begin(ctx: Context) {
             return;
         }
         STREAM.set(ctx);
+        tried_rows::forget();
         if CORE.get()[1].is_some() {
             return;
         }
@@ -86,7 +87,8 @@ unsafe extern "C-unwind" fn decode_heap(ctx: Context, buffer: *mut pg_sys::XLogR
     // SAFETY: PostgreSQL's arguments.
     unsafe {
         moves::note((*ctx).reader);
-        decode(CORE.get()[1], ctx, buffer);
+        let core = if tried_rows::is_in_the_way(ctx) { None } else { CORE.get()[1] };
+        decode(core, ctx, buffer);
     }
 }
 

@@ -26,6 +26,7 @@ mod shared;
 pub mod slot_limits;
 mod state;
 mod stream;
+mod tried_rows;
 
 use crate::ddl;
 use crate::pg::callbacks::callbacks;

@@ -2,6 +2,7 @@
 //!
 //! PostgreSQL's decoding forgets that row at the next change, and fails at the confirmation. Every stream of this node would
 //! fail there, for ever if the transaction commits. So such a write is refused before it reaches the log.
+//! Changes of catalogs that no hook is told of, our streams pass over (`plugin::tried_rows`).
 
 use crate::pg::parse::written_relations;
 use crate::pg::{session, xact};

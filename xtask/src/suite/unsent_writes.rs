@@ -31,6 +31,7 @@ checks!("unsent_writes":
     before_columns_are_changed,
     between_a_new_type_and_its_rewrite,
     within_an_upsert,
+    large_objects_within_an_upsert,
 );
 
 /// The bound is read twice, and fails only the first time.
@@ -509,4 +510,35 @@ fn within_an_upsert(a: &Arena) -> Result<()> {
     session.run(&format!("INSERT INTO t VALUES (2, '{insert}'); SELECT lo_unlink({object})"))?;
     session.run("DROP TABLE t, seen")?;
     a.can_write()
+}
+
+/// No hook is told of a call by an expression that the transaction has used before. The rows have parts in TOAST.
+fn large_objects_within_an_upsert(a: &Arena) -> Result<()> {
+    let (session, port) = (owner(a, "uw_pages")?, a.cluster.node(1)?.port);
+    session.run(&format!(
+        "CREATE TABLE t(id int PRIMARY KEY, kept oid, gone oid, long text); ALTER TABLE t ALTER long SET STORAGE EXTERNAL;
+         CREATE FUNCTION change(id int, kept oid, gone oid) RETURNS int LANGUAGE plpgsql AS $$ DECLARE x text; BEGIN
+           x := lo_put(kept, id, 'y');
+           BEGIN x := lo_unlink(gone); EXCEPTION WHEN division_by_zero THEN END;
+           BEGIN x := lo_put(kept, 0, 'z'); x := 1 / (id - id); EXCEPTION WHEN division_by_zero THEN END;
+           RETURN id; END $$;
+         CREATE FUNCTION f(id int, kept oid, gone oid) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('port') = '{port}' THEN RETURN uw_pages.change(id, kept, gone); END IF; RETURN id; END $$;
+         CREATE INDEX ON t (f(id, kept, gone))"
+    ))?;
+    let (kept, gone) = (session.one("SELECT lo_from_bytea(0, 'xxxx')")?, "lo_from_bytea(0, 'x')");
+    for end in ["ROLLBACK", "COMMIT"] {
+        session.run(&format!(
+            "BEGIN; SELECT change(1, {kept}, {gone});
+             INSERT INTO t SELECT g, {kept}, {gone}, repeat(g::text, 9000) FROM generate_series(2, 3) g
+               ON CONFLICT (id) DO NOTHING; {end}"
+        ))?;
+    }
+    a.expect("SELECT sum(id) FROM uw_pages.t WHERE long = repeat(id::text, 9000)", "5")?;
+    a.expect(&format!("SELECT encode(lo_get({kept}), 'escape')"), "xyyy")?;
+    let objects =
+        "SELECT count(*) FROM pg_largeobject_metadata WHERE lomowner = 'uw_pages'::regrole";
+    a.expect(objects, "1")?;
+    session.run(&format!("DROP TABLE t; SELECT lo_unlink({kept})"))?;
+    Ok(())
 }

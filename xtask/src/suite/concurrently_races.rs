@@ -4,6 +4,9 @@
 use super::arena::{Arena, is_retryable};
 use super::checks;
 use super::concurrently::{comes_true, during, indexes, partitioned, partitions, writer};
+use super::failing::admin;
+use super::on_the_side::owner;
+use crate::cluster::Kind;
 use crate::session::Session;
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
@@ -13,6 +16,7 @@ checks!("concurrently_races":
     a_change_in_the_middle_gives_way,
     an_index_is_renamed_in_the_middle,
     a_partition_is_renamed_in_the_middle,
+    its_role_is_renamed_in_the_middle,
     a_detach_goes_before_who_waits_for_it,
     a_circle_through_an_advisory_lock,
     at_the_same_moment,
@@ -95,6 +99,53 @@ fn a_partition_is_renamed_in_the_middle(a: &Arena) -> Result<()> {
         Ok(reader.run("COMMIT").map(drop)?)
     })??;
     a.expect(&partitions("cr_part"), "cr_part_2")
+}
+
+/// Another role gets its name: no step is that one's.
+fn its_role_is_renamed_in_the_middle(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "cr_eve")?;
+    a.run(1, "CREATE ROLE cr_other CONNECTION LIMIT 7")?;
+    session.run(
+        "CREATE FUNCTION f(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF (SELECT rolconnlimit = 7 FROM pg_roles WHERE rolname = session_user) THEN RAISE 'as the other role'; END IF;
+           RETURN id; END $$;
+         CREATE TABLE p(id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE t PARTITION OF p FOR VALUES IN (1);
+         INSERT INTO p VALUES (1)",
+    )?;
+    let swap = "ALTER ROLE cr_eve RENAME TO cr_third; ALTER ROLE cr_other RENAME TO cr_eve;
+                ALTER ROLE cr_third RENAME TO cr_other";
+    let invalid = "UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'cr_eve.i'::regclass";
+    for statement in [
+        "CREATE INDEX CONCURRENTLY i ON t (f(id))",
+        "REINDEX INDEX CONCURRENTLY i",
+        "DROP INDEX CONCURRENTLY i",
+        "ALTER TABLE p DETACH PARTITION t CONCURRENTLY",
+    ] {
+        if statement.starts_with("REINDEX") {
+            for id in a.ids() {
+                admin(a, id)?.run(invalid)?;
+            }
+        }
+        let hold = |id| writer(a, id, "DELETE FROM cr_eve.p WHERE id = 1 AND random() < 0");
+        let held = [hold(2)?, hold(3)?];
+        let (ended, renamed) = Arena::both(
+            || session.run(statement),
+            move || -> Result<()> {
+                let waits = format!("{} AND query LIKE '%index_step%'", waits_for("virtualxid"));
+                comes_true(a, 2, &waits)?;
+                comes_true(a, 3, &waits)?;
+                a.run(3, swap)?;
+                held.iter().try_for_each(|one| Ok(one.run("COMMIT").map(drop)?))
+            },
+        );
+        ended.context(statement)?;
+        renamed?;
+    }
+    a.expect(&indexes("cr_eve.t"), "~")?;
+    a.expect("SELECT count(*) FROM cr_eve.p", "0")
 }
 
 /// The statement needs a second session of its node, which must not stand in line behind that one.

@@ -20,6 +20,7 @@ mod definition;
 mod detach;
 mod leftovers;
 mod peers;
+mod roles;
 mod steps;
 
 use crate::pg::spi::Spi;
@@ -39,6 +40,7 @@ use peers::Peers;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag};
 use pgrx::spi;
+use roles::Roles;
 use std::cell::RefCell;
 
 thread_local! {
@@ -59,6 +61,7 @@ struct UnderWay {
     kind: Kind,
     /// What it depends on; the text is each step's own.
     context: Statement,
+    roles: Roles,
     /// What its user could do with schemas when it began, for the first step of a CREATE.
     rights: Option<Vec<u8>>,
     /// Transactions that it has committed.
@@ -143,8 +146,8 @@ pub(super) unsafe fn begin(stmt: *const pg_sys::Node, text: &[u8], flags: Flags)
     let context = context::statement(text.to_vec(), Rows::Ordinary, flags);
     let (commits, index, objects, ends) = (0, None, [pg_sys::InvalidOid; 2], false);
     let rights = super::revoked_rights::list(text);
-    let new =
-        UnderWay { kind, context, rights, commits, index, objects, peers: Peers::default(), ends };
+    let (roles, peers) = (Roles::current(), Peers::default());
+    let new = UnderWay { kind, context, roles, rights, commits, index, objects, peers, ends };
     UNDER_WAY.set(Some(new));
     true
 }
@@ -195,7 +198,8 @@ pub(super) fn finish() {
         }
     };
     work.ends = true;
-    replicate(last);
+    work.roles.lock();
+    replicate(work.roles.put_into(&last));
     UNDER_WAY.set(Some(work));
 }
 
@@ -221,7 +225,7 @@ impl UnderWay {
         let Some(index) = changed_index() else { return };
         let name = catalog::qualified_name(index);
         let text = definition::text(index, &self.context.text);
-        self.peers = Peers::begin(self.step(b"REINDEX INDEX CONCURRENTLY ", &name));
+        self.peers = Peers::begin_as(self.roles, self.step(b"REINDEX INDEX CONCURRENTLY ", &name));
         self.index = Some(name);
         self.objects[0] = index;
         generated_names::told();
@@ -240,7 +244,7 @@ impl UnderWay {
     /// Nobody uses the index here any more.
     fn retire(&mut self) {
         if let Some(name) = &self.index {
-            self.peers = Peers::begin(self.step(b"DROP INDEX CONCURRENTLY ", name));
+            self.peers = Peers::begin_as(self.roles, self.step(b"DROP INDEX CONCURRENTLY ", name));
             self.peers.wait();
         }
     }
@@ -351,7 +355,8 @@ pub(super) unsafe fn repair(pstmt: *const pg_sys::PlannedStmt, top_level: bool) 
         let text = build_step(index).unwrap_or_else(|| steps::dropped_meanwhile());
         context::statement(text, Rows::Ordinary, Flags::NONE)
     };
-    let mut peers = Peers::begin(step());
+    let roles = Roles::current();
+    let mut peers = Peers::begin_as(roles, step());
     steps::between_transactions(|| steps::build(index));
     peers.wait_for(|| build_step(index));
     apply::make_valid(index, true);
@@ -362,6 +367,7 @@ pub(super) unsafe fn repair(pstmt: *const pg_sys::PlannedStmt, top_level: bool) 
     UNDER_WAY.set(Some(UnderWay {
         kind,
         context,
+        roles,
         rights: None,
         commits,
         index: None,

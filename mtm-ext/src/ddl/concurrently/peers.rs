@@ -1,5 +1,6 @@
 //! Sessions on the other nodes, in which they do their part of a statement at the same time.
 
+use super::roles::Roles;
 use crate::pg::callbacks::callbacks;
 use crate::pg::conn::{Answer, Conn, ConnError};
 use crate::pg::proc::{self, Interest};
@@ -7,6 +8,7 @@ use crate::pg::{bgworker, lockwait, session, shmem, sqlrun};
 use crate::{guc, report};
 use mtm_core::{Instant, NodeId, NodeSet};
 use mtm_logrep::ddl::{Message, Statement};
+use mtm_node::protocol::Protocol;
 use pgrx::{PgSqlErrorCode, pg_sys};
 
 /// How often to look who is still a member, in microseconds.
@@ -22,6 +24,8 @@ const PREPARE: &str = concat!(
     known_from_library!("PROCEDURE pg_temp.mtm_index_step(bytea)", "index_step_wrapper")
 );
 
+const CALL: &str = "CALL pg_temp.mtm_index_step($1)";
+
 /// What the other members do of a statement.
 #[derive(Default)]
 pub(super) struct Peers {
@@ -29,6 +33,8 @@ pub(super) struct Peers {
     is_here: bool,
     /// What they do.
     step: Option<Statement>,
+    /// As whom, unless they only wait.
+    roles: Option<Roles>,
     sessions: Vec<Session>,
     /// Since when some member has no session.
     lacking: Option<Instant>,
@@ -41,14 +47,19 @@ struct Session {
 }
 
 impl Peers {
-    /// All members begin with the step.
+    /// All members begin with a step in which they only wait.
     pub(super) fn begin(step: Statement) -> Self {
-        Self::start_all(step, false)
+        Self::start_all(step, None, false)
+    }
+
+    /// All members begin with a step for which they need its roles.
+    pub(super) fn begin_as(roles: Roles, step: Statement) -> Self {
+        Self::start_all(step, Some(roles), false)
     }
 
     /// Another session of this node begins with the step.
     pub(super) fn here(step: Statement) -> Self {
-        Self::start_all(step, true)
+        Self::start_all(step, None, true)
     }
 
     /// Members of the current generation except this node; or this one alone.
@@ -59,8 +70,9 @@ impl Peers {
         shmem::other_members()
     }
 
-    fn start_all(step: Statement, is_here: bool) -> Self {
-        let mut peers = Self { is_here, step: Some(step), sessions: Vec::new(), lacking: None };
+    fn start_all(step: Statement, roles: Option<Roles>, is_here: bool) -> Self {
+        let mut peers =
+            Self { is_here, step: Some(step), roles, sessions: Vec::new(), lacking: None };
         for node in peers.members() {
             match peers.start(node) {
                 Ok(session) => peers.sessions.push(session),
@@ -68,12 +80,6 @@ impl Peers {
             }
         }
         peers
-    }
-
-    /// The step as a `bytea`. It has the session's settings, so it is no part of a text that `current_query()` shows.
-    fn argument(&self) -> String {
-        let step = self.step.iter().flat_map(|step| Message::Statement(step.clone()).encode());
-        crate::pg::conn::bytea(&step.collect::<Vec<u8>>())
     }
 
     /// Members without a session, because they were lost or have come back, begin now.
@@ -104,7 +110,15 @@ impl Peers {
         // It counts for the waits there as it does for those here.
         let limit = sqlrun::setting(c"lock_timeout");
         conn.query("SELECT pg_catalog.set_config('lock_timeout', $1, false)", &[&limit])?;
-        conn.send_with("CALL pg_temp.mtm_index_step($1)", &[&self.argument()])?;
+        let mut step = self.step.clone().expect("who starts sessions has a step");
+        if let Some(roles) = self.roles {
+            roles.lock();
+            step = roles.put_into(&step);
+            let told = tell_roles(&mut conn, &step);
+            roles.unlock();
+            told?;
+        }
+        conn.send_with(CALL, &[&argument(step)])?;
         Ok(Session { node, conn, done: false })
     }
 
@@ -178,6 +192,19 @@ impl Session {
             }
         }
     }
+}
+
+/// A step as a `bytea`. It has the session's settings, so it is no part of a text that `current_query()` shows.
+fn argument(step: Statement) -> String {
+    crate::pg::conn::bytea(&Message::Statement(step).encode())
+}
+
+/// Lets a member find the roles while nobody can rename them, by a step without a text. Older releases know none.
+fn tell_roles(conn: &mut Conn, step: &Statement) -> Result<(), ConnError> {
+    if session::writes(Protocol::THIRD) {
+        conn.query(CALL, &[&argument(Statement { text: Vec::new(), ..step.clone() })])?;
+    }
+    Ok(())
 }
 
 /// Whether the server says with this that it, or the session, is being ended.

@@ -3,6 +3,7 @@
 
 use super::super::{applying, context, permission_checks};
 use super::detach;
+use super::roles::{self, Roles};
 use crate::ddl::permission_checks::{Right, check};
 use crate::pg::index_state::IndexState;
 use crate::pg::parse::{c_text, elements, look_up, parse_one, tag};
@@ -10,7 +11,7 @@ use crate::pg::{lockwait, proc, session, shmem, sqlrun, xact};
 use mtm_logrep::ddl::{Message, Statement};
 use pgrx::pg_sys::{self, NodeTag};
 use pgrx::{PgSqlErrorCode, ereport};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ffi::CStr;
 
 /// How often to look whether a replicated step has arrived, in microseconds.
@@ -21,6 +22,8 @@ const ARRIVES_US: u64 = 1_000_000;
 thread_local! {
     /// What this session says to be complete.
     static NOTED: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
+    /// Who had the names in the step when its origin began with it here.
+    static ROLES: Cell<Option<Roles>> = const { Cell::new(None) };
 }
 
 /// Does this node's part of a peer's statement. Outside a transaction, in a session of that peer's,
@@ -30,6 +33,10 @@ pub(crate) fn perform(payload: &[u8]) {
     let Ok(Message::Statement(statement)) = Message::decode(payload) else {
         ereport!(ERROR, PgSqlErrorCode::ERRCODE_PROTOCOL_VIOLATION, "not a step of a statement");
     };
+    ROLES.set(ROLES.get().or_else(|| transaction(|| Roles::named_in(&statement))));
+    if statement.text.is_empty() {
+        return;
+    }
     let text = c_text(&statement.text);
     lockwait::does_step();
     // What the origin has replicated before is committed here in a moment.
@@ -47,7 +54,7 @@ pub(crate) fn perform(payload: &[u8]) {
         (step == NodeTag::T_DropStmt, found)
     };
     let mut since = proc::now();
-    let (index, is_drop, table) = loop {
+    let (index, is_drop, table, roles) = loop {
         match look() {
             (true, None) => return,
             (_, None) => since = proc::now(),
@@ -59,8 +66,12 @@ pub(crate) fn perform(payload: &[u8]) {
                 if is_same && !valid {
                     // The one of that name here may be somebody else's.
                     let right = if is_drop { Right::Drop } else { Right::Rebuild };
-                    transaction(|| check(index, right, context::role(&statement.current_user)));
-                    break (index, is_drop, table);
+                    let roles = transaction(|| {
+                        let roles = roles_of(&statement);
+                        check(index, right, context::role(&statement.current_user));
+                        roles
+                    });
+                    break (index, is_drop, table, roles);
                 }
                 unlock(table, pg_sys::ShareUpdateExclusiveLock);
                 // Something has rebuilt it here meanwhile. The last step copes with a valid one.
@@ -74,8 +85,18 @@ pub(crate) fn perform(payload: &[u8]) {
     if is_drop {
         retire(index, table);
     } else {
-        build_locked(index, table, Some(&statement));
+        build_locked(index, table, Some((&statement, roles)));
     }
+}
+
+/// The roles of a step, which have its names until the transaction ends.
+fn roles_of(step: &Statement) -> Roles {
+    // A node that was catching up may not have had them then.
+    let roles = ROLES.get().or_else(|| Roles::named_in(step)).unwrap_or_else(|| roles::renamed());
+    // A renaming that is over on the origin may have been only prepared here.
+    roles.lock();
+    roles.require(Roles::named_in(step));
+    roles
 }
 
 fn pause() {
@@ -135,7 +156,7 @@ pub(super) fn build(index: pg_sys::Oid) {
 }
 
 /// The same, and gives back the lock on its table. With the settings of `origin`, if any: expressions may read them.
-fn build_locked(index: pg_sys::Oid, table: pg_sys::LockRelId, origin: Option<&Statement>) {
+fn build_locked(index: pg_sys::Oid, table: pg_sys::LockRelId, origin: Option<(&Statement, Roles)>) {
     // Another statement may be about to make valid what it has built: that must not be emptied.
     let is_built = transaction(|| {
         let state = keep_name(index);
@@ -156,11 +177,15 @@ fn build_locked(index: pg_sys::Oid, table: pg_sys::LockRelId, origin: Option<&St
 fn fill(
     index: pg_sys::Oid,
     table: pg_sys::LockRelId,
-    origin: Option<&Statement>,
+    origin: Option<(&Statement, Roles)>,
 ) -> pg_sys::TransactionId {
     let with_settings = |body: &mut dyn FnMut()| match origin {
-        Some(origin) => applying::as_schema_change(|| {
-            context::within(origin, false, || sqlrun::with_snapshot(body));
+        Some((origin, roles)) => applying::as_schema_change(|| {
+            context::within(&roles.put_into(origin), false, || {
+                // Not locked: who renames them would wait for the whole build.
+                roles.require(Some(Roles::current()));
+                sqlrun::with_snapshot(body);
+            });
         }),
         None => sqlrun::with_snapshot(body),
     };

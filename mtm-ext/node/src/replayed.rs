@@ -9,6 +9,8 @@ pub enum Part {
         /// Whether he does.
         is_skipped: bool,
     },
+    /// What the last statement has done on its origin, and must have done here.
+    Effect,
     /// What has come of statements on their origin, to be compared.
     Outcome,
     /// Anything else.
@@ -20,6 +22,8 @@ pub enum Part {
 struct Try {
     /// How many messages have come.
     come: u32,
+    /// The last statement.
+    last: Option<u32>,
     /// The statement that is to blame if something fails now.
     to_blame: Option<u32>,
     /// The last one that has called a function, or has gone without.
@@ -62,6 +66,7 @@ impl Replayed {
         let current = &mut self.current;
         current.come += 1;
         if let Part::Statement { is_skipped } = part {
+            current.last = Some(current.come);
             current.left_out = is_skipped;
             current.lacks_one |= is_skipped;
         }
@@ -69,7 +74,7 @@ impl Replayed {
             return false;
         }
         current.to_blame = match part {
-            Part::Statement { .. } => Some(current.come),
+            Part::Statement { .. } | Part::Effect => current.last,
             // A function may have made a statement do something else than the origin says.
             Part::Outcome => current.untried.or(current.calling),
             Part::Other => None,
@@ -147,6 +152,19 @@ mod tests {
     use super::{Part, Replayed};
 
     const STATEMENT: Part = Part::Statement { is_skipped: false };
+
+    #[test]
+    fn an_effect_is_its_statements() {
+        let mut replayed = Replayed::default();
+        replayed.begin("T".to_owned());
+        assert!(replayed.take(STATEMENT));
+        replayed.executed();
+        assert!(replayed.take(Part::Effect));
+        assert_eq!(replayed.failed().as_deref(), Some("T 1"));
+        replayed.begin("T".to_owned());
+        assert!(!replayed.take(Part::Statement { is_skipped: true }));
+        assert!(!replayed.take(Part::Effect));
+    }
 
     /// Two statements that call a function unless they go without, and their outcome.
     fn until_outcome(replayed: &mut Replayed) {

@@ -37,17 +37,23 @@ pub(super) fn announce(relation: Oid) {
     }
 }
 
-/// On a peer that has executed the statement. Who replays can refuse nothing.
+/// On a peer that has executed the statement. In a replay its names may find what was committed during the vote. Then the
+/// node stays out: it would drop another relation, and only [`super::generated_names`] would keep rows from this one.
 pub(super) fn check(payload: &[u8]) {
-    if let Some(relation) = message::take_relations(Fate::Dropped, payload).pop()
-        && !applying::replays()
-    {
-        let name = String::from_utf8_lossy(&catalog::qualified_name(relation)).into_owned();
+    let Some(relation) = message::take_relations(Fate::Dropped, payload).pop() else { return };
+    let name = String::from_utf8_lossy(&catalog::qualified_name(relation)).into_owned();
+    if applying::replays() {
         report::error(
-            PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
-            format!("could not serialize access due to concurrent changes of relation {name}"),
-            "It was dropped where the statement was given, and not here.",
-            "Retry the transaction. If it fails again, the definitions on the nodes differ.",
+            PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
+            format!("relation {name} was dropped where the statement was given, and not here"),
+            "",
+            "",
         );
     }
+    report::error(
+        PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
+        format!("could not serialize access due to concurrent changes of relation {name}"),
+        "It was dropped where the statement was given, and not here.",
+        "Retry the transaction. If it fails again, the definitions on the nodes differ.",
+    );
 }

@@ -5,6 +5,7 @@ use super::message;
 use crate::guc;
 use mtm_core::Gid;
 use mtm_logrep::ddl::{Message, Rows};
+use mtm_logrep::relations::{self, Fate};
 use mtm_node::replayed::{Part, Replayed};
 use std::cell::RefCell;
 
@@ -57,6 +58,7 @@ pub(super) fn replay(payload: &[u8], execute: impl FnOnce(&[u8])) {
         mtm_logrep::names::is_names(payload) || mtm_logrep::changes::is_changes(payload);
     let (part, statement) = match Message::decode(payload) {
         _ if is_outcome => (Part::Outcome, None),
+        _ if relations::fate(payload) == Some(Fate::Dropped) => (Part::Effect, None),
         Ok(Message::Statement(statement)) => {
             (Part::Statement { is_skipped: is_wanted() }, Some(statement))
         }

@@ -4,8 +4,9 @@
 use super::arena::Arena;
 use super::checks;
 use super::concurrently::comes_true;
-use super::failing::admin;
+use super::failing::{admin, all_are_online, stays_out};
 use super::no_more_rights::{role, session_of};
+use crate::cluster::Kind;
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
@@ -47,6 +48,7 @@ checks!("changed_names":
     our_functions_get_no_overloads,
     no_owner_makes_a_large_object_local,
     tables_that_are_dropped_on_one_node,
+    tables_that_a_returning_node_does_not_drop,
     relations_of_others_are_dropped,
     large_objects_written_by_an_old_expression,
 );
@@ -826,6 +828,68 @@ fn tables_that_are_dropped_on_one_node(a: &Arena) -> Result<()> {
     a.expect("SELECT id FROM cn_swap.t", "42")?;
     eve.run("DROP TABLE t; CREATE TABLE cn_swap.t AS SELECT 1 AS id")?;
     a.expect("SELECT id FROM cn_swap.t", "1")
+}
+
+/// The same where the other table is committed between a peer's DROP and its vote: a replay stops before his rows.
+fn tables_that_a_returning_node_does_not_drop(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (eve, other) = (owner(a, "cn_late")?, session_of(a, 2, "cn_late")?);
+    a.run(
+        1,
+        "CREATE SCHEMA cn_first AUTHORIZATION cn_late;
+         CREATE TABLE cn_late.t(id int); INSERT INTO cn_late.t VALUES (42)",
+    )?;
+    let port = a.cluster.node(2)?.port;
+    eve.run(&format!(
+        "CREATE TABLE go(id int PRIMARY KEY); CREATE TABLE slow(id int PRIMARY KEY);
+         CREATE FUNCTION waits() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+           WHILE current_setting('port') = '{port}' AND NOT EXISTS (SELECT FROM cn_late.go) LOOP
+             PERFORM pg_sleep(0.05); END LOOP; RETURN 1; END $$;
+         CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN cn_late.waits(); END';
+         CREATE INDEX ON slow (f(id))"
+    ))?;
+    let three = a.cluster.node(3)?;
+    three.kill()?;
+    let meanwhile = || -> Result<()> {
+        let write = || Ok(a.run(1, "UPDATE cn_late.t SET id = 42").ok());
+        until("the others go on", Duration::from_secs(30), write)?;
+        let replace = "BEGIN; SET LOCAL search_path = cn_first, cn_late; DROP TABLE t;
+             CREATE TABLE IF NOT EXISTS cn_late.t AS SELECT 43 AS id; INSERT INTO slow VALUES (1); COMMIT";
+        let (replaced, passed) = Arena::both(
+            || eve.run(replace),
+            || -> Result<()> {
+                let sleeps =
+                    "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+                comes_true(a, 2, sleeps)?;
+                other.run("CREATE TABLE cn_first.t()")?;
+                a.run(2, "INSERT INTO cn_late.go VALUES (1)").map(drop)
+            },
+        );
+        replaced?;
+        passed
+    };
+    let done = meanwhile();
+    three.start()?;
+    done?;
+    let stays = stays_out(a, 3, &["SQLSTATE 55000", "multimaster.skip_statement = '"]);
+    let three = admin(a, 3)?;
+    let rows = three.one("SELECT string_agg(id::text, ' ') FROM cn_late.t")?;
+    ensure!(rows == "42", "the other role's table has {rows}");
+    stays?;
+    let reason = three.one("SELECT reason FROM mtm.status()")?;
+    let name = reason.split("skip_statement = '").nth(1).and_then(|rest| rest.split('\'').next());
+    three.run("DROP TABLE cn_late.t")?;
+    three.run(&format!(
+        "ALTER SYSTEM SET multimaster.skip_statement = '{}'",
+        name.unwrap_or_default()
+    ))?;
+    three.run("SELECT pg_reload_conf()")?;
+    all_are_online(a)?;
+    three.run("ALTER SYSTEM RESET multimaster.skip_statement")?;
+    three.run("SELECT pg_reload_conf()")?;
+    a.expect("SELECT id FROM cn_late.t", "43")
 }
 
 /// What other nodes are told of that comes between a statement and the rows that it rewrites.

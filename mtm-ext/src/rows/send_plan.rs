@@ -151,7 +151,7 @@ impl SendPlan {
                 let (by_value, len, of) = (att.attbyval, att.attlen, att.atttypid);
                 self.columns.push(SendColumn { at, key, by_value, len, of, how });
                 let name = CStr::from_ptr(att.attname.data.as_ptr()).to_bytes();
-                if !types::is_built_in(att.atttypid) {
+                if !types::has_fixed_number(att.atttypid) {
                     stamp.depends_on_types();
                 }
                 described.push((name, key, TypeName::of(att.atttypid), att.atttypmod));

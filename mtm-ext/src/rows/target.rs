@@ -83,10 +83,10 @@ impl Target {
                 }) else {
                     missing_column(remote, column.name, "does not exist here");
                 };
-                if !types::is_built_in(att.atttypid) {
+                if !types::has_fixed_number(att.atttypid) {
                     stamp.depends_on_types();
                 }
-                if TypeName::of(att.atttypid).as_column_type() != column.of {
+                if !TypeName::means(column.of, att.atttypid) {
                     missing_column(remote, column.name, "has another type here");
                 }
                 domains.add(att.atttypid, &mut stamp);

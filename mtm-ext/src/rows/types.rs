@@ -3,14 +3,16 @@
 //! Binary is what the type's send function would give. For the commonest built-in types that is so
 //! simple that both sides do it themselves. A send function of an array, a record or a range may
 //! put OIDs of contained types among the bytes: such a value travels in binary only when all of
-//! these are built in, because users' types have other OIDs on other nodes. Text is always right.
+//! these have the same OIDs on all nodes, which users' types have not. Text is always right.
 
 use core::ffi::{CStr, c_int};
 
 use mtm_logrep::row::ColumnType;
+use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, Oid};
 
 use super::invalidation::Stamp;
+use crate::pg::session;
 
 /// What is done to a value of a type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +30,17 @@ const FIRST_USER_OID: u32 = pg_sys::FirstNormalObjectId;
 
 pub(super) fn is_built_in(oid: Oid) -> bool {
     oid.to_u32() < FIRST_USER_OID
+}
+
+/// Whether a type has its OID on every server of this major version. What initdb makes after the collations, such as
+/// `information_schema`, has others where it finds other locales.
+pub(super) fn has_fixed_number(typid: Oid) -> bool {
+    typid.to_u32() < pg_sys::FirstUnpinnedObjectId
+}
+
+/// Whether the peers are told a type's OID. Older releases expect that of all that initdb makes.
+pub(super) fn goes_by_number(typid: Oid) -> bool {
+    has_fixed_number(typid) || is_built_in(typid) && !session::writes(Protocol::THIRD)
 }
 
 /// The shape of a built-in type.
@@ -106,7 +119,7 @@ pub(super) unsafe fn goes_binary(typid: Oid, stamp: &mut Stamp, depth: u32) -> b
             pg_sys::TYPTYPE_BASE => {
                 let element = pg_sys::get_element_type(typid);
                 if element != pg_sys::InvalidOid {
-                    is_built_in(element) && goes_binary(element, stamp, depth + 1)
+                    goes_by_number(element) && goes_binary(element, stamp, depth + 1)
                 } else {
                     is_built_in(typid) && !names_an_object(typid) && has_send(typid)
                 }
@@ -138,7 +151,7 @@ unsafe fn composite_goes_binary(typid: Oid, stamp: &mut Stamp, depth: u32) -> bo
         let all = attributes(desc)
             .iter()
             .filter(|a| !a.attisdropped)
-            .all(|a| is_built_in(a.atttypid) && goes_binary(a.atttypid, stamp, depth + 1));
+            .all(|a| goes_by_number(a.atttypid) && goes_binary(a.atttypid, stamp, depth + 1));
         pg_sys::FreeTupleDesc(desc);
         all
     }
@@ -328,15 +341,37 @@ pub(super) enum TypeName {
 }
 
 impl TypeName {
-    /// The name of a type. An array is named after its element: the names of array types are
-    /// made up by the server and may differ.
+    /// What the peers are told of a type.
     ///
     /// # Safety
     /// As [`goes_binary`].
     pub(super) unsafe fn of(typid: Oid) -> Self {
-        if is_built_in(typid) {
+        if goes_by_number(typid) {
             return Self::BuiltIn(typid.to_u32());
         }
+        // SAFETY: the caller's promise.
+        unsafe { Self::named(typid) }
+    }
+
+    /// Whether a peer means this type, in whichever way its release says so.
+    ///
+    /// # Safety
+    /// As [`goes_binary`].
+    pub(super) unsafe fn means(told: ColumnType<'_>, typid: Oid) -> bool {
+        match told {
+            ColumnType::BuiltIn(oid) => is_built_in(typid) && oid == typid.to_u32(),
+            // SAFETY: the caller's promise.
+            ColumnType::Named { .. } => unsafe {
+                !has_fixed_number(typid) && Self::named(typid).as_column_type() == told
+            },
+        }
+    }
+
+    /// An array is named after its element: the names of array types are made up by the server and may differ.
+    ///
+    /// # Safety
+    /// As [`goes_binary`].
+    unsafe fn named(typid: Oid) -> Self {
         // SAFETY: a syscache entry is valid until it is released.
         unsafe {
             let element = pg_sys::get_element_type(typid);

@@ -3,10 +3,11 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::failing::admin;
 use anyhow::{Context, Result, ensure};
 
 checks!("catalogs": tables_from_catalogs, views_of_catalogs, every_kind_of_column, expressions_with_users_types,
-    expressions_in_a_superusers_table);
+    expressions_in_a_superusers_table, types_with_other_numbers);
 
 const CATALOGS: [&str; 14] = [
     "pg_class",
@@ -166,4 +167,26 @@ fn expressions_in_a_superusers_table(a: &Arena) -> Result<()> {
         session.run("DROP TABLE trees CASCADE; REVOKE pg_write_all_data FROM k_guest")?;
     }
     a.run(1, "DROP SCHEMA k_guest CASCADE; DROP ROLE k_guest").map(drop)
+}
+
+/// Those of `information_schema` depend on the locales that initdb has found. Here two change places on one node.
+fn types_with_other_numbers(a: &Arena) -> Result<()> {
+    let Some(last) = a.ids().pop() else { return Ok(()) };
+    let swap = "ALTER DOMAIN information_schema.yes_or_no RENAME TO third;
+                ALTER DOMAIN information_schema.character_data RENAME TO yes_or_no;
+                ALTER DOMAIN information_schema.third RENAME TO character_data";
+    admin(a, last)?.run(swap)?;
+    let written = a
+        .run(
+            1,
+            "CREATE TYPE k_field AS (v information_schema.character_data);
+             CREATE TABLE k_numbers(v information_schema.character_data PRIMARY KEY,
+               many information_schema.character_data[], field k_field)",
+        )
+        .and_then(|_| a.run(1, "INSERT INTO k_numbers VALUES ('YES', '{NO}', '(NO)')"))
+        .and_then(|_| a.run(last, "UPDATE k_numbers SET v = 'NO'"))
+        .and_then(|_| a.expect("SELECT concat(v, many, field) FROM k_numbers", "NO{NO}(NO)"));
+    a.run(1, "DROP TABLE IF EXISTS k_numbers; DROP TYPE IF EXISTS k_field")?;
+    admin(a, last)?.run(swap)?;
+    written
 }

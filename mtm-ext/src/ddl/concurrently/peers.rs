@@ -116,7 +116,12 @@ impl Peers {
             step = roles.put_into(&step);
             let told = tell_roles(&mut conn, &step);
             roles.unlock();
-            told?;
+            match told {
+                Err(ConnError::Server { sqlstate, message, detail, .. }) if !ends(&sqlstate) => {
+                    fail(node, &sqlstate, &message, &detail);
+                }
+                told => told?,
+            }
         }
         conn.send_with(CALL, &[&argument(step)])?;
         Ok(Session { node, conn, done: false })
@@ -202,7 +207,10 @@ fn argument(step: Statement) -> String {
 /// Lets a member find the roles while nobody can rename them, by a step without a text. Older releases know none.
 fn tell_roles(conn: &mut Conn, step: &Statement) -> Result<(), ConnError> {
     if session::writes(Protocol::THIRD) {
+        // Nobody looks meanwhile whether it is still a member.
+        conn.limit_waits(Some(PATIENCE_US));
         conn.query(CALL, &[&argument(Statement { text: Vec::new(), ..step.clone() })])?;
+        conn.limit_waits(None);
     }
     Ok(())
 }

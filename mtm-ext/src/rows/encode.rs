@@ -71,6 +71,8 @@ pub(super) struct Settings {
     ignoring: bool,
     /// Whether some node may be of the first release.
     pub(super) first: bool,
+    /// Whether types of `information_schema` go by name.
+    third: bool,
 }
 
 impl Settings {
@@ -79,6 +81,7 @@ impl Settings {
             binary: guc::BINARY_BASETYPES.get(),
             ignoring: guc::IGNORE_TABLES_WITHOUT_PK.get(),
             first: !session::writes(Protocol::SECOND),
+            third: session::writes(Protocol::THIRD),
         }
     }
 }

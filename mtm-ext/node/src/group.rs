@@ -48,6 +48,8 @@ struct Gathering {
     leader: i32,
     members: u32,
     since: Instant,
+    /// When the leader looks again by itself.
+    alarm: Instant,
 }
 
 /// Announcements that are under way, and who waits for the next one. Processes are named by numbers.
@@ -104,7 +106,7 @@ impl Groups {
         self.company.returns(who, rhythm, self.gathering.is_some(), now);
     }
 
-    /// A transaction wants to be announced. It may be the one for which a leader has waited: see [`Self::ready`].
+    /// A transaction wants to be announced. It may be the one for which a leader has waited: see [`Self::to_wake`].
     pub fn arrive(&mut self, who: i32, now: Instant) -> Arrival {
         let has_room = self.has_room(now);
         match &mut self.gathering {
@@ -113,7 +115,8 @@ impl Groups {
                 Arrival::Follows(gathering.leader)
             }
             None if !has_room => {
-                self.gathering = Some(Gathering { leader: who, members: 1, since: now });
+                self.gathering =
+                    Some(Gathering { leader: who, members: 1, since: now, alarm: now });
                 Arrival::Leads
             }
             // Others fill one already: it need not wait for them.
@@ -147,8 +150,23 @@ impl Groups {
     }
 
     /// After how many microseconds a leader who may not leave asks again, unless it is woken.
+    pub fn sleep_us(&mut self, now: Instant) -> u64 {
+        let us = self.patience_us(now);
+        if let Some(gathering) = &mut self.gathering {
+            gathering.alarm = now.plus_us(us);
+        }
+        us
+    }
+
+    /// After an arrival: the leader, if it may leave, or would sleep for much longer than it now has to.
     #[must_use]
-    pub fn patience_us(&self, now: Instant) -> u64 {
+    pub fn to_wake(&self, now: Instant) -> Option<i32> {
+        let late = now.plus_us(self.patience_us(now) + PATIENCE_US);
+        let oversleeps = self.gathering.filter(|gathering| gathering.alarm > late);
+        self.ready(now).or(oversleeps.map(|gathering| gathering.leader))
+    }
+
+    fn patience_us(&self, now: Instant) -> u64 {
         self.held_until(now).map_or(PATIENCE_US, |until| until.since(now))
     }
 
@@ -245,8 +263,7 @@ impl Groups {
     }
 
     /// The leader who may leave now.
-    #[must_use]
-    pub fn ready(&self, now: Instant) -> Option<i32> {
+    fn ready(&self, now: Instant) -> Option<i32> {
         match self.gathering {
             Some(gathering) if self.may_leave(gathering, now) => Some(gathering.leader),
             _ => None,
@@ -349,18 +366,30 @@ mod tests {
         let (mut groups, mut rhythms) = after_commits([1_000; 3]);
         assert_eq!(back(&mut groups, &mut rhythms, 0, 600), Arrival::Leads);
         assert_eq!(back(&mut groups, &mut rhythms, 1, 900), Arrival::Follows(0));
-        assert_eq!(groups.ready(Instant(900)), None);
+        assert_eq!(groups.to_wake(Instant(900)), None);
         assert!(!groups.leave(0, Instant(700 + PATIENCE_US)));
         assert_eq!(back(&mut groups, &mut rhythms, 2, 1_800), Arrival::Follows(0));
-        assert_eq!(groups.ready(Instant(1_800)), Some(0), "nobody else is expected");
+        assert_eq!(groups.to_wake(Instant(1_800)), Some(0), "nobody else is expected");
     }
 
     #[test]
     fn who_does_not_come_is_not_waited_for_long() {
         let (mut groups, mut rhythms) = after_commits([1_000; 3]);
         assert_eq!(back(&mut groups, &mut rhythms, 0, 1_000), Arrival::Leads);
-        assert_eq!(groups.patience_us(Instant(1_000)), 2_000);
+        assert_eq!(groups.sleep_us(Instant(1_000)), 2_000);
         assert!(groups.leave(0, Instant(3_000)));
+    }
+
+    #[test]
+    fn a_leader_is_woken_for_who_has_less_patience() {
+        let (mut groups, mut rhythms) = after_commits([4_000, 4_000, 500, 1_000]);
+        assert_eq!(back(&mut groups, &mut rhythms, 0, 400), Arrival::Leads);
+        assert!(groups.sleep_us(Instant(400)) > 5_000);
+        assert_eq!(back(&mut groups, &mut rhythms, 2, 500), Arrival::Follows(0));
+        assert!(!groups.leave(0, Instant(500)), "one more is due in time");
+        assert_eq!(groups.to_wake(Instant(500)), Some(0));
+        assert_eq!(groups.sleep_us(Instant(500)), 1_000);
+        assert_eq!(groups.to_wake(Instant(600)), None);
     }
 
     #[test]

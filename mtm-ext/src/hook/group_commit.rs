@@ -54,11 +54,11 @@ pub(super) fn decide(xid: LocalXid) -> Lsn {
     commit::make_ready();
     let locked = prepared_by_crash::tables().and_then(|tables| Locked::new(&tables));
     HAS_ARRIVED.set(true);
-    let (arrival, ready) = shmem::node(|state| {
-        (state.arrive(xid.short(), commit::tables(), locked), state.groups.ready(proc::now()))
+    let (arrival, leader) = shmem::node(|state| {
+        (state.arrive(xid.short(), commit::tables(), locked), state.groups.to_wake(proc::now()))
     });
     // This may be the one for whom it has waited.
-    ready.filter(|leader| *leader != proc::my_procno()).into_iter().for_each(proc::wake);
+    leader.filter(|leader| *leader != proc::my_procno()).into_iter().for_each(proc::wake);
     let decided = match arrival {
         Arrival::Alone => None,
         Arrival::Leads => lead(xid),
@@ -92,7 +92,7 @@ fn lead(xid: LocalXid) -> Option<Lsn> {
                 state.groups.disperse(proc::my_procno());
                 Turn::GiveUp
             } else {
-                Turn::Wait(state.groups.patience_us(proc::now()))
+                Turn::Wait(state.groups.sleep_us(proc::now()))
             }
         });
         match turn {

@@ -11,6 +11,8 @@ const PERIOD_US: u64 = 100_000;
 /// So many periods lie between two trials: twice as many after each one that has changed nothing.
 const FEWEST: u32 = 2;
 const MOST: u32 = 32;
+/// Commits may take longer by such a part for it: fewer announcements leave processors to other sessions, on all nodes.
+const BONUS: u64 = 8;
 /// A commit that takes longer has waited for something else.
 const LONGEST_US: u64 = 100_000;
 
@@ -64,11 +66,15 @@ impl Trial {
 
     fn end_period(&mut self, mean_us: u64) {
         if self.left == 0 {
-            let is_better = mean_us < self.usual_us;
+            let (with_us, without_us) =
+                if self.pays { (self.usual_us, mean_us) } else { (mean_us, self.usual_us) };
+            let is_better = (with_us < without_us + without_us / BONUS) != self.pays;
             self.pays ^= is_better;
             self.between = if is_better { FEWEST } else { MOST.min(2 * self.between) };
             self.left = self.between;
-            self.usual_us = self.usual_us.min(mean_us);
+            if is_better {
+                self.usual_us = mean_us;
+            }
             return;
         }
         // The load is another one.
@@ -102,7 +108,7 @@ mod tests {
         assert!(waiting(&mut trial, &mut now, [9_000, 7_000]) >= 90);
         assert!(waiting(&mut trial, &mut now, [2_000, 2_500]) <= 12);
         // Nothing shows that this is another load.
-        assert!(waiting(&mut trial, &mut now, [2_000, 1_500]) >= 60);
+        assert!(waiting(&mut trial, &mut now, [2_000, 2_100]) >= 60);
     }
 
     #[test]

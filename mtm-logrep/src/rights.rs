@@ -4,7 +4,7 @@
 //! Payload of a transactional logical message with [`crate::ddl::PREFIX`], before the statement:
 //!
 //! ```text
-//! version u8 = 3 | kind 8 u8 | number u32 | (schema | may create u8)*
+//! version u8 = 3 | kind 8 u8 | number u32 | (schema | owner | may create u8)*
 //! ```
 //! Nodes that know older versions only refuse it.
 
@@ -19,6 +19,8 @@ const HEAD: [u8; 2] = [3, 8];
 pub struct Right {
     /// Its name, in the encoding of the database.
     pub schema: Vec<u8>,
+    /// Its owner's. Another node may have another role's schema under that name.
+    pub owner: Vec<u8>,
     /// Whether he could create something in it, too.
     pub creates: bool,
 }
@@ -31,6 +33,7 @@ pub struct Right {
 pub fn encode(rights: &[Right]) -> Vec<u8> {
     list::encode(HEAD, rights, |w, right| {
         w.bytes(&right.schema);
+        w.bytes(&right.owner);
         w.u8(u8::from(right.creates));
     })
 }
@@ -47,10 +50,10 @@ pub fn is_rights(bytes: &[u8]) -> bool {
 /// When they are not exactly one message of our version.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Right>, DecodeError> {
     list::decode(HEAD, bytes, |r| {
-        let schema = r.bytes()?.to_vec();
+        let (schema, owner) = (r.bytes()?.to_vec(), r.bytes()?.to_vec());
         let unknown = r.error(DecodeErrorKind::Range("boolean"));
         match r.u8()? {
-            creates @ 0..=1 => Ok(Right { schema, creates: creates == 1 }),
+            creates @ 0..=1 => Ok(Right { schema, owner, creates: creates == 1 }),
             _ => Err(unknown),
         }
     })
@@ -63,8 +66,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn right() -> impl Strategy<Value = Right> {
-        (vec(any::<u8>(), 0..9), any::<bool>())
-            .prop_map(|(schema, creates)| Right { schema, creates })
+        (vec(any::<u8>(), 0..9), vec(any::<u8>(), 0..9), any::<bool>())
+            .prop_map(|(schema, owner, creates)| Right { schema, owner, creates })
     }
 
     #[test]

@@ -38,10 +38,10 @@ pub(super) fn list(text: &[u8]) -> Option<Vec<u8>> {
         .filter(|(schema, _)| unsafe {
             !pg_sys::get_namespace_name(*schema).is_null() && compat::may_use_schema(*schema, role)
         })
-        .map(|(schema, name)| {
+        .filter_map(|(schema, name)| {
             // SAFETY: as above.
             let creates = unsafe { compat::may_create_in_schema(schema, role) };
-            Right { schema: name, creates }
+            Some(Right { schema: name, owner: owner_of(schema)?, creates })
         })
         .collect();
     (!rights.is_empty()).then(|| mtm_logrep::rights::encode(&rights))
@@ -68,6 +68,22 @@ fn schemas() -> Vec<(Oid, Vec<u8>)> {
         });
     }
     found
+}
+
+/// The name of a schema's owner, unless one of them is gone.
+fn owner_of(schema: Oid) -> Option<Vec<u8>> {
+    let (index, mut owner) = (pg_sys::NamespaceOidIndexId.into(), None);
+    // SAFETY: inside a transaction; rows of this catalog have this layout; the name is null or a copy.
+    unsafe {
+        let any = core::ptr::null_mut();
+        catalog::scan(pg_sys::NamespaceRelationId, Some(index), [(1, schema)], any, |row| {
+            owner =
+                Some((*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_namespace>()).nspowner);
+            true
+        });
+        let name = pg_sys::GetUserNameFromId(owner?, true);
+        (!name.is_null()).then(|| crate::pg::parse::bytes(name))
+    }
 }
 
 /// Whether a statement may mean a schema: by its name, or by the path.
@@ -146,15 +162,17 @@ const REVOKE: &str = "UPDATE pg_catalog.pg_namespace \
      SET nspacl = nullif(pg_catalog.array_remove(nspacl, pg_catalog.makeaclitem($2, nspowner, $3, false)), \
        CASE WHEN $4 THEN pg_catalog.acldefault('n', nspowner) END) WHERE oid = $1";
 
-/// Gives the role what it lacks.
+/// Gives the role what it lacks, but not on another owner's schema: this node alone may have had one of that name.
 fn give(had: &[Right], role: &[u8]) -> Vec<Given> {
     let role = context::role(role);
     let mut given = Vec::new();
-    for Right { schema, creates } in had {
+    for Right { schema, owner, creates } in had {
         let name = crate::pg::parse::c_text(schema);
         // SAFETY: a catalog look-up inside a transaction.
         let schema = unsafe { pg_sys::get_namespace_oid(name.as_ptr(), true) };
-        given.extend(give_on(schema, role, *creates));
+        if owner_of(schema).as_ref() == Some(owner) {
+            given.extend(give_on(schema, role, *creates));
+        }
     }
     given
 }

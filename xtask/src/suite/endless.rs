@@ -2,7 +2,7 @@
 
 use super::arena::Arena;
 use super::checks;
-use super::failing::{admin, all_are_online};
+use super::failing::{admin, all_are_online, stays_out};
 use super::no_more_rights::{fails_on_three, role, session_of, without_three};
 use crate::cluster::Kind;
 use crate::wait::until;
@@ -18,6 +18,7 @@ checks!("endless":
     whose_answers_are_known,
     names_of_objects,
     rights_of_the_time,
+    no_rights_on_a_namesake,
     leave_nothing_for_others,
     settings_of_the_transaction,
 );
@@ -219,6 +220,30 @@ fn names_of_objects(a: &Arena) -> Result<()> {
     }
     a.run(1, "DROP TABLE e_dot.names")?;
     a.run(1, "DROP SCHEMA e_hidden CASCADE").map(drop)
+}
+
+/// What a role may do in its own schema it may not do in one of that name which only a returning node has.
+fn no_rights_on_a_namesake(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    role(a, "e_lent")?;
+    a.run(1, "GRANT CREATE ON DATABASE mtm TO e_lent")?;
+    admin(a, 3)?.run("CREATE SCHEMA e_ops")?;
+    without_three(
+        a,
+        "BEGIN; SET LOCAL ROLE e_lent; CREATE SCHEMA IF NOT EXISTS e_ops;
+         CREATE FUNCTION e_ops.e_rotate(text) RETURNS int LANGUAGE sql AS 'SELECT 1'; COMMIT",
+    )?;
+    let stays = stays_out(a, 3, &["SQLSTATE 42501"]);
+    let three = admin(a, 3)?;
+    let made = three.one("SELECT count(*) FROM pg_proc WHERE proname = 'e_rotate'")?;
+    ensure!(made == "0", "the function is in the superuser's schema");
+    stays?;
+    three.run("DROP SCHEMA e_ops")?;
+    all_are_online(a)?;
+    a.expect("SELECT e_ops.e_rotate('')", "1")?;
+    a.run(1, "REVOKE CREATE ON DATABASE mtm FROM e_lent").map(drop)
 }
 
 /// A schema change is replayed with the rights on schemas that it had, and no others.

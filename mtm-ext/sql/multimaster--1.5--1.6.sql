@@ -204,3 +204,28 @@ BEGIN
             USING HINT = 'Unless that is meant, REVOKE ALL ON ALL ROUTINES IN SCHEMA mtm, and ON ALL TABLES there.';
     END IF;
 END $$;
+
+-- Last, when all our functions are there: a call of one could find another role's function or type of its name.
+DO $$
+DECLARE
+    things text;
+BEGIN
+    WITH named AS (
+        SELECT pg_proc.tableoid AS class, oid, proname AS name, rolsuper FROM pg_proc
+            CROSS JOIN LATERAL (SELECT rolsuper FROM pg_roles WHERE oid = proowner) AS owner
+            WHERE pronamespace = 'mtm'::regnamespace
+        UNION ALL SELECT tableoid, oid, typname, false FROM pg_type
+            WHERE typnamespace = 'mtm'::regnamespace AND typowner IN (SELECT oid FROM pg_roles WHERE NOT rolsuper)
+    ), marked AS (
+        SELECT *, EXISTS (SELECT FROM pg_depend WHERE classid = named.class AND objid = named.oid AND deptype = 'e'
+            AND refobjid = (SELECT oid FROM pg_extension WHERE extname = 'multimaster')) AS is_ours FROM named
+    )
+    SELECT string_agg(pg_describe_object(class, oid, 0), ', ') INTO things FROM marked
+        WHERE NOT rolsuper AND NOT is_ours AND name IN (SELECT name FROM marked WHERE is_ours);
+    IF things IS NOT NULL THEN
+        RAISE EXCEPTION 'schema "mtm" has objects of other roles that are named like the extension''s functions'
+            USING ERRCODE = 'insufficient_privilege',
+                  DETAIL = format('They are: %s.', things),
+                  HINT = 'Run ALTER SCHEMA mtm OWNER TO CURRENT_USER, drop or rename them, and update again.';
+    END IF;
+END $$;

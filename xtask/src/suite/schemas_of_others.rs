@@ -126,6 +126,9 @@ fn taken_back_by_an_update(a: &Arena) -> Result<()> {
     other.run("GRANT ALL ON SCHEMA mtm TO PUBLIC, others_since")?;
     boss.run("CREATE VIEW others_nodes AS SELECT * FROM mtm.nodes()")?;
     boss.run("GRANT EXECUTE ON FUNCTION mtm.nodes() TO others_since")?;
+    let refused = boss.refused("ALTER EXTENSION multimaster UPDATE")?;
+    ensure!(refused.state == "42501" && refused.detail.contains("mtm.drain(text)"), "{refused}");
+    boss.run("ALTER FUNCTION mtm.drain(text) RENAME TO his")?;
     boss.run("ALTER EXTENSION multimaster UPDATE")?;
     let said = boss.notices().concat();
     ensure!(said.contains("belonged to role \"others_since\""), "{said}");

@@ -1,4 +1,4 @@
-//! Relations that a statement has dropped or emptied, where other nodes must know that before they go on.
+//! Relations that a statement has dropped, emptied or named, where other nodes must know that before they go on.
 //!
 //! Payload of a transactional logical message with [`crate::ddl::PREFIX`]:
 //!
@@ -19,9 +19,13 @@ pub enum Fate {
     Dropped = 12,
     /// The TRUNCATE that follows empties them, or a subscription's has. It names only those whose rows travel.
     Truncated = 13,
+    /// They have got these names. Rows that follow are not meant for older ones of the same names.
+    Named = 16,
 }
 
 impl Fate {
+    const ALL: [Self; 3] = [Self::Dropped, Self::Truncated, Self::Named];
+
     const fn head(self) -> [u8; 2] {
         [3, self as u8]
     }
@@ -51,7 +55,7 @@ pub fn encode(fate: Fate, relations: &[Relation]) -> Vec<u8> {
 /// Which of these messages the bytes claim to be, if any.
 #[must_use]
 pub fn fate(bytes: &[u8]) -> Option<Fate> {
-    [Fate::Dropped, Fate::Truncated].into_iter().find(|fate| bytes.starts_with(&fate.head()))
+    Fate::ALL.into_iter().find(|fate| bytes.starts_with(&fate.head()))
 }
 
 /// Reads the bytes of a message.
@@ -77,7 +81,7 @@ mod tests {
 
     #[test]
     fn relations_round_trip_and_damage_is_noticed() {
-        for one in [Fate::Dropped, Fate::Truncated] {
+        for one in Fate::ALL {
             let is_one = |bytes: &[u8]| fate(bytes) == Some(one);
             list::tests::check(
                 relation(),

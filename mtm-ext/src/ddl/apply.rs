@@ -90,6 +90,8 @@ fn execute_payload(payload: &[u8]) {
             changed_objects::apply(payload, skip_statement::has_called());
         } else if relations::fate(payload) == Some(Fate::Dropped) {
             super::dropped_relations::check(payload);
+        } else if relations::fate(payload) == Some(Fate::Named) {
+            super::named_relations::check(payload);
         } else if mtm_logrep::owned::is_owned(payload) {
             owned_objects::note(payload);
         } else if mtm_logrep::rights::is_rights(payload) {

@@ -33,6 +33,12 @@ impl Effects {
             && self.created(effect.class).any(|one| one.object == effect.object && one.column == 0)
     }
 
+    /// Whether it has made this relation.
+    pub(super) fn has_made(&self, relation: Oid) -> bool {
+        self.created(pg_sys::RelationRelationId)
+            .any(|one| one.object == relation && one.column == 0)
+    }
+
     /// The table that a CREATE TABLE has made.
     pub(super) fn new_table(&self) -> Option<Oid> {
         self.new_of(&[pg_sys::RELKIND_RELATION, pg_sys::RELKIND_PARTITIONED_TABLE]).next()
@@ -41,6 +47,14 @@ impl Effects {
     /// The tables and materialized views that it has made.
     pub(super) fn new_relations(&self) -> impl Iterator<Item = Oid> {
         self.new_of(&[pg_sys::RELKIND_RELATION, pg_sys::RELKIND_MATVIEW])
+    }
+
+    /// The relations that it has altered, but for their columns.
+    pub(super) fn altered_relations(&self) -> impl Iterator<Item = Oid> {
+        let altered = self.0.iter().filter(|one| one.access == ObjectAccessType::OAT_POST_ALTER);
+        altered
+            .filter(|one| one.class == pg_sys::RelationRelationId && one.column == 0)
+            .map(|one| one.object)
     }
 
     /// The partitioned tables that it has made.

@@ -71,6 +71,7 @@ mod local_tables;
 pub(crate) mod lock_holders;
 mod maintenance;
 mod message;
+mod named_relations;
 mod nameless;
 mod object_access;
 mod own_objects;

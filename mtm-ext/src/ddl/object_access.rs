@@ -145,6 +145,9 @@ extern "C-unwind" fn note(
             super::retry_without_functions::check_rewrite(object);
             table_rewrite::created(object);
             crate::ddl::own_schema::created(object);
+            if !internal {
+                super::named_relations::created(object);
+            }
         }
         pg_sys::ObjectAccessType::OAT_POST_ALTER => {
             touch(object, false);

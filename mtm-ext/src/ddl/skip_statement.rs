@@ -58,7 +58,9 @@ pub(super) fn replay(payload: &[u8], execute: impl FnOnce(&[u8])) {
         mtm_logrep::names::is_names(payload) || mtm_logrep::changes::is_changes(payload);
     let (part, statement) = match Message::decode(payload) {
         _ if is_outcome => (Part::Outcome, None),
-        _ if relations::fate(payload) == Some(Fate::Dropped) => (Part::Effect, None),
+        _ if matches!(relations::fate(payload), Some(Fate::Dropped | Fate::Named)) => {
+            (Part::Effect, None)
+        }
         Ok(Message::Statement(statement)) => {
             (Part::Statement { is_skipped: is_wanted() }, Some(statement))
         }

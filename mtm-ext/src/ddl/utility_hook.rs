@@ -539,13 +539,15 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     }
     if begun.origin {
         lock_holders::statement_ended();
+        let stays_here = matches!(running.captured, Some(Captured::Here | Captured::Temporary(_)));
         if let Some(captured) = running.captured {
-            let stays_here = matches!(captured, Captured::Here | Captured::Temporary(_));
             if matches!(captured, Captured::Here) {
                 super::local_tables::keep_here(&running.effects);
             }
             capture::after(captured);
             if !stays_here {
+                // SAFETY: a utility statement.
+                unsafe { super::named_relations::renamed(stmt, &running.effects) };
                 super::relabeled_columns::check(&running.effects, &running.rewrites);
                 xact::keeping_locks(|| generated_names::announce(running.made));
                 super::hash_partitions::check(&running.effects);
@@ -556,8 +558,12 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
                 );
             }
         }
-        let touched = touched_relations::take();
+        let mut touched = touched_relations::take();
         super::unlogged::tell(&touched.all);
+        if stays_here {
+            // The position of a sequence that the peers do not make would move any of its name there.
+            touched.created.retain(|one| !running.effects.has_made(*one));
+        }
         xact::keeping_locks(|| super::adjustments::make(&touched, true));
     }
     changed_objects::cut(changed);

@@ -155,6 +155,18 @@ pub fn known_to_others(relation: Oid) -> Option<Known> {
     })
 }
 
+/// Whether a relation had its name, in its schema, before this transaction. Inside a transaction.
+pub fn had_its_name(relation: Oid) -> bool {
+    // SAFETY: inside a transaction. The row is read as one of its catalog, whose first column is the OID.
+    let named = |snapshot| unsafe {
+        let read = |class: &pg_sys::FormData_pg_class| {
+            (class.relnamespace, parse::bytes(class.relname.data.as_ptr()))
+        };
+        row(pg_sys::RelationRelationId, pg_sys::ClassOidIndexId, relation, snapshot, read)
+    };
+    as_committed(named) == named(core::ptr::null_mut())
+}
+
 /// Runs `look` with a snapshot of all that is committed, and of nothing that this transaction has written.
 pub fn as_committed<R>(look: impl FnOnce(pg_sys::Snapshot) -> R) -> R {
     // SAFETY: inside a transaction. The copy uses lists of the registered snapshot, and goes before it.

@@ -49,6 +49,7 @@ checks!("changed_names":
     no_owner_makes_a_large_object_local,
     tables_that_are_dropped_on_one_node,
     tables_that_a_returning_node_does_not_drop,
+    tables_of_some_nodes_get_no_rows,
     relations_of_others_are_dropped,
     large_objects_written_by_an_old_expression,
 );
@@ -890,6 +891,53 @@ fn tables_that_a_returning_node_does_not_drop(a: &Arena) -> Result<()> {
     three.run("ALTER SYSTEM RESET multimaster.skip_statement")?;
     three.run("SELECT pg_reload_conf()")?;
     a.expect("SELECT id FROM cn_late.t", "43")
+}
+
+/// A role gives its table the name of one that only the peers have, by statements that do not fail there. The answer must not
+/// tell it which keys that one has.
+fn tables_of_some_nodes_get_no_rows(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (eve, other) = (owner(a, "cn_near")?, session_of(a, 1, "cn_near")?);
+    a.run(1, "CREATE SCHEMA cn_ahead AUTHORIZATION cn_near; CREATE SCHEMA cn_aside AUTHORIZATION cn_near")?;
+    // On both, since either may answer first.
+    let peers = [admin(a, 2)?, admin(a, 3)?];
+    for peer in &peers {
+        peer.run("CREATE TABLE cn_near.t(id int PRIMARY KEY); INSERT INTO cn_near.t VALUES (42)")?;
+    }
+    eve.run(
+        "SET search_path = cn_ahead, cn_near, cn_aside;
+         CREATE TABLE cn_near.u(id int PRIMARY KEY); CREATE TABLE cn_aside.t(id int PRIMARY KEY)",
+    )?;
+    let attempts = || -> Result<()> {
+        for (statements, decoy) in [
+            ("CREATE TABLE IF NOT EXISTS cn_near.t AS SELECT 42 AS id", "v"),
+            ("ALTER TABLE u RENAME TO t; INSERT INTO cn_near.t VALUES (42)", "u"),
+        ] {
+            eve.run(&format!("BEGIN; {statements}"))?;
+            other.run(&format!("CREATE TABLE cn_ahead.{decoy}(id int)"))?;
+            let refused = eve.refused("COMMIT")?;
+            ensure!(
+                refused.state == "40001" && refused.message.ends_with("relation cn_near.t"),
+                "{statements}: {refused}"
+            );
+        }
+        Ok(())
+    };
+    let done = attempts();
+    for peer in &peers {
+        peer.run("DROP TABLE cn_near.t")?;
+    }
+    done?;
+    // Names that change hands within a transaction are no obstacle.
+    eve.run(
+        "BEGIN; ALTER TABLE cn_aside.t SET SCHEMA cn_near; ALTER TABLE cn_near.u RENAME TO w;
+         ALTER TABLE cn_near.t RENAME TO u; CREATE TABLE cn_near.t AS SELECT 1 AS id;
+         ALTER TABLE cn_near.u RENAME TO x; ALTER TABLE cn_near.w RENAME TO u;
+         INSERT INTO cn_near.u VALUES (2); COMMIT",
+    )?;
+    a.expect("SELECT t.id, u.id FROM cn_near.t, cn_near.u", "1,2")
 }
 
 /// What other nodes are told of that comes between a statement and the rows that it rewrites.

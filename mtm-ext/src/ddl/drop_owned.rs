@@ -4,7 +4,7 @@
 use super::effects::Effect;
 use super::{acl, context, describe, emit, mark_replicable};
 use crate::pg::parse::{bytes, oids, quoted, tag};
-use crate::pg::shmem;
+use crate::pg::{catalog, shmem};
 use crate::transaction::{other_databases, writes_past_cluster};
 use core::sync::atomic::Ordering;
 use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
@@ -20,8 +20,22 @@ thread_local! {
 /// Takes notice of what the server reports.
 pub(super) fn notice(effect: Effect) {
     let replicated = shmem::header().database.load(Ordering::Relaxed);
-    if effect.class == pg_sys::DatabaseRelationId && effect.object.to_u32() == replicated {
+    if effect.class == pg_sys::DatabaseRelationId
+        && effect.object.to_u32() == replicated
+        && is_held(effect.object)
+    {
         announce(REASSIGNING.take());
+    }
+}
+
+/// Whether this transaction has written a database's row. The server also reports giving it to its present owner, which
+/// locks nothing: by the commit it may be somebody else's.
+fn is_held(database: Oid) -> bool {
+    // SAFETY: inside a transaction; the row is being read. The change has not been made visible yet.
+    unsafe {
+        let (index, own) = (pg_sys::DatabaseOidIndexId.into(), &raw mut pg_sys::SnapshotSelfData);
+        let is_written = |row| catalog::is_written_now(row);
+        catalog::scan(pg_sys::DatabaseRelationId, Some(index), [(1, database)], own, is_written)
     }
 }
 

@@ -141,7 +141,7 @@ fn labels_that_come_meanwhile(a: &Arena) -> Result<()> {
     Ok(())
 }
 
-/// REASSIGN OWNED in another database, with a snapshot in which the replicated one is still his.
+/// REASSIGN OWNED in another database, with a snapshot in which the replicated one is still his, or while it is.
 fn former_owners_of_the_database(a: &Arena) -> Result<()> {
     const OWNER: &str =
         "SELECT datdba::regrole FROM pg_database WHERE datname = current_database()";
@@ -153,6 +153,11 @@ fn former_owners_of_the_database(a: &Arena) -> Result<()> {
     former.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")?;
     a.run(1, &format!("ALTER DATABASE {name} OWNER TO {rightful}"))?;
     former.run("REASSIGN OWNED BY cn_former TO cn_former; COMMIT")?;
+    a.expect(OWNER, &rightful)?;
+    a.run(1, &format!("ALTER DATABASE {name} OWNER TO cn_former"))?;
+    former.run("BEGIN; REASSIGN OWNED BY cn_former TO cn_former")?;
+    a.run(1, &format!("ALTER DATABASE {name} OWNER TO {rightful}"))?;
+    former.run("COMMIT")?;
     a.expect(OWNER, &rightful)
 }
 

@@ -163,7 +163,7 @@ impl Groups {
     pub fn to_wake(&self, now: Instant) -> Option<i32> {
         let late = now.plus_us(self.patience_us(now) + PATIENCE_US);
         let oversleeps = self.gathering.filter(|gathering| gathering.alarm > late);
-        self.ready(now).or(oversleeps.map(|gathering| gathering.leader))
+        self.ready(now).or_else(|| oversleeps.map(|gathering| gathering.leader))
     }
 
     fn patience_us(&self, now: Instant) -> u64 {

@@ -26,7 +26,7 @@ pub(crate) use exchange::{
 };
 
 use crate::ddl::{
-    Touched, emit, emit_about, mark_replicable, publications, replicates, share, unnoted,
+    Touched, emit_about, emit_about_new, mark_replicable, publications, replicates, share, unnoted,
 };
 use crate::guc;
 use crate::pg::catalog::{names, qualified_name};
@@ -191,8 +191,7 @@ pub(crate) fn adjust_touched(touched: &Touched, announce: bool) {
         let _superuser = Superuser::begin();
         let Some(at) = adjust(relid, share) else { continue };
         if announce && at.called && touched.created.contains(&relid) {
-            // Each node makes it by that statement, whose rights on it may not be final yet.
-            emit(&standing_at(relid, at));
+            emit_about_new(relid, &standing_at(relid, at));
         }
     }
 }

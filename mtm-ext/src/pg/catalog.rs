@@ -132,6 +132,24 @@ impl Known {
 /// What is committed of a relation: this transaction may have given it another name, or its name to another one. `None`
 /// if it has made the relation. Inside a transaction.
 pub fn known_to_others(relation: Oid) -> Option<Known> {
+    let [schema, name, owner] = committed_names(relation)?;
+    Some(Known { name: as_utf8(&parse::qualified(&[schema, name])), owner: as_utf8(&owner) })
+}
+
+/// A relation's schema and name as other nodes have them while this transaction runs.
+pub(crate) fn names_elsewhere(relation: Oid) -> (Vec<u8>, Vec<u8>) {
+    // Who has renamed something has both. LOCK TABLE must not take the transaction's first snapshot.
+    // SAFETY: reads the state of this process' transaction.
+    let may_differ = unsafe {
+        pg_sys::FirstSnapshotSet
+            && pg_sys::GetTopTransactionIdIfAny() != pg_sys::InvalidTransactionId
+    };
+    let committed = may_differ.then(|| committed_names(relation)).flatten();
+    committed.map_or_else(|| names(relation), |[schema, name, _]| (schema, name))
+}
+
+/// The names of a relation's schema, of itself and of its owner, as they are committed.
+fn committed_names(relation: Oid) -> Option<[Vec<u8>; 3]> {
     // SAFETY: inside a transaction. Each row is read as one of its catalog, whose first column is the OID.
     as_committed(|snapshot| unsafe {
         let of_class = |class: &pg_sys::FormData_pg_class| {
@@ -147,10 +165,7 @@ pub fn known_to_others(relation: Oid) -> Option<Known> {
             let schema = row(schemas, by_oid, schema, snapshot, of_schema)?;
             let (roles, by_oid) = (pg_sys::AuthIdRelationId, pg_sys::AuthIdOidIndexId);
             let owner = row(roles, by_oid, owner, snapshot, of_role)?;
-            Some(Known {
-                name: as_utf8(&parse::qualified(&[schema, name])),
-                owner: as_utf8(&owner),
-            })
+            Some([schema, name, owner])
         })
     })
 }

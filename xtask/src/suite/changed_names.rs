@@ -50,6 +50,8 @@ checks!("changed_names":
     tables_that_are_dropped_on_one_node,
     tables_that_a_returning_node_does_not_drop,
     tables_of_some_nodes_get_no_rows,
+    nor_are_they_locked,
+    nor_are_their_sequences_set,
     relations_of_others_are_dropped,
     large_objects_written_by_an_old_expression,
 );
@@ -943,6 +945,47 @@ fn tables_of_some_nodes_get_no_rows(a: &Arena) -> Result<()> {
          INSERT INTO cn_near.u VALUES (2); COMMIT",
     )?;
     a.expect("SELECT t.id, u.id FROM cn_near.t, cn_near.u", "1,2")
+}
+
+/// A table is locked on other nodes by the name that it has there.
+fn nor_are_they_locked(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (eve, two) = (owner(a, "cn_locks")?, admin(a, 2)?);
+    a.run(1, "GRANT CREATE ON DATABASE mtm TO cn_locks")?;
+    eve.run("CREATE TABLE pay(id int PRIMARY KEY)")?;
+    two.run("CREATE SCHEMA cn_staff; CREATE TABLE cn_staff.pay(id int PRIMARY KEY)")?;
+    eve.run("BEGIN; ALTER SCHEMA cn_locks RENAME TO cn_staff; LOCK TABLE cn_staff.pay")?;
+    let locked = two.one(
+        "SELECT string_agg(relation::regclass::text, ' ') FROM pg_locks WHERE mode = 'AccessExclusiveLock'
+           AND relation IN (SELECT oid FROM pg_class WHERE relname = 'pay')",
+    )?;
+    eve.run("ROLLBACK")?;
+    two.run("DROP SCHEMA cn_staff CASCADE")?;
+    ensure!(locked == "cn_locks.pay", "node 2 has locked {locked}");
+    a.run(1, "REVOKE CREATE ON DATABASE mtm FROM cn_locks").map(drop)
+}
+
+/// A statement of a function lets the position of a new sequence leave before its generated name.
+fn nor_are_their_sequences_set(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (eve, two) = (owner(a, "cn_counts")?, admin(a, 2)?);
+    eve.run(
+        "CREATE TABLE t(k int PRIMARY KEY); INSERT INTO t VALUES (1);
+         CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS 'BEGIN DISCARD PLANS; RETURN 0; END'",
+    )?;
+    two.run("CREATE SEQUENCE cn_counts.t_id_seq; SELECT setval('cn_counts.t_id_seq', 500)")?;
+    let position = || two.one("SELECT last_value FROM cn_counts.t_id_seq");
+    let before = position()?;
+    let refused = eve
+        .refused("ALTER TABLE t ADD id bigint GENERATED ALWAYS AS IDENTITY, ADD z int DEFAULT f()");
+    let after = position()?;
+    two.run("DROP SEQUENCE cn_counts.t_id_seq")?;
+    ensure!(after == before, "the other role's sequence went from {before} to {after}");
+    refused.map(drop)
 }
 
 /// What other nodes are told of that comes between a statement and the rows that it rewrites.

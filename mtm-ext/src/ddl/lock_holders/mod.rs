@@ -30,7 +30,7 @@ pub(crate) use proxy::serve as serve_as_proxy;
 pub(super) use uncompared::lock_default_rights;
 
 use crate::pg::callbacks::{Policy, callbacks};
-use crate::pg::parse::{bytes, tag};
+use crate::pg::parse::tag;
 use crate::pg::{lockwait, proc, session, shmem, timeouts};
 use core::cell::RefCell;
 use mtm_core::{Instant, NodeId};
@@ -147,12 +147,9 @@ pub(super) unsafe fn lock_renamed_role(stmt: *const pg_sys::Node) {
     unsafe { tables::lock_renamed_role(stmt) }
 }
 
+/// A name that this transaction has given to it means nothing on other nodes yet, or somebody else's table.
 fn place(table: Oid, mode: i32) -> Place {
-    // SAFETY: cache look-ups that return copies or NULL.
-    let (schema, name) = unsafe {
-        let schema = pg_sys::get_namespace_name(pg_sys::get_rel_namespace(table));
-        (bytes(schema), bytes(pg_sys::get_rel_name(table)))
-    };
+    let (schema, name) = crate::pg::catalog::names_elsewhere(table);
     Place { schema, name, mode: mode as u8 }
 }
 

@@ -20,13 +20,17 @@ pub(crate) struct Identity {
 
 /// Keeps the names of the roles that execute until the transaction ends: other nodes know them by these.
 fn lock_names() {
-    // SAFETY: locks of this transaction, on roles that exist.
-    unsafe {
-        for role in [pg_sys::GetSessionUserId(), pg_sys::GetOuterUserId(), pg_sys::GetUserId()] {
-            let mode = pg_sys::AccessShareLock.cast_signed();
-            pg_sys::LockSharedObject(pg_sys::AuthIdRelationId, role, 0, mode);
-        }
-    }
+    // SAFETY: variables of this process.
+    let roles =
+        unsafe { [pg_sys::GetSessionUserId(), pg_sys::GetOuterUserId(), pg_sys::GetUserId()] };
+    roles.into_iter().for_each(lock_name);
+}
+
+/// The same for one role, before its name is read.
+pub(super) fn lock_name(role: pg_sys::Oid) {
+    let mode = pg_sys::AccessShareLock.cast_signed();
+    // SAFETY: a lock of this transaction.
+    unsafe { pg_sys::LockSharedObject(pg_sys::AuthIdRelationId, role, 0, mode) };
 }
 
 /// Who executes at this moment, also inside a SECURITY DEFINER function.

@@ -234,6 +234,7 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
     );
     let (transaction_time, statement_time) = context::times();
     let owner = User::of_owner(table).past_policies();
+    context::lock_name(owner.role());
     emit(&Message::Statement(Statement {
         rows: Rows::None,
         flags: Flags::NONE,

@@ -22,21 +22,29 @@ pub(super) fn notice(effect: Effect) {
     let replicated = shmem::header().database.load(Ordering::Relaxed);
     if effect.class == pg_sys::DatabaseRelationId
         && effect.object.to_u32() == replicated
-        && is_held(effect.object)
+        && let Some(owner) = new_owner(effect.object)
     {
-        announce(REASSIGNING.take());
+        // Only now has the server locked that role: its name may have changed since the statement began.
+        let text = [b"ALTER ", &database().1[..], b" OWNER TO ", &name(owner)].concat();
+        let with_text = |part| Statement { text: text.clone(), ..part };
+        announce(REASSIGNING.take().into_iter().map(with_text).collect());
     }
 }
 
-/// Whether this transaction has written a database's row. The server also reports giving it to its present owner, which
+/// A database's owner, if this transaction has written its row. The server also reports giving it to its present owner, which
 /// locks nothing: by the commit it may be somebody else's.
-fn is_held(database: Oid) -> bool {
+fn new_owner(database: Oid) -> Option<Oid> {
+    let mut owner = None;
     // SAFETY: inside a transaction; the row is being read. The change has not been made visible yet.
     unsafe {
         let (index, own) = (pg_sys::DatabaseOidIndexId.into(), &raw mut pg_sys::SnapshotSelfData);
-        let is_written = |row| catalog::is_written_now(row);
-        catalog::scan(pg_sys::DatabaseRelationId, Some(index), [(1, database)], own, is_written)
+        catalog::scan(pg_sys::DatabaseRelationId, Some(index), [(1, database)], own, |row| {
+            let form = pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_database>();
+            owner = catalog::is_written_now(row).then(|| (*form).datdba);
+            owner.is_some()
+        });
     }
+    owner
 }
 
 /// Before any statement in another database: sends what the other nodes are to execute of it.
@@ -76,12 +84,9 @@ unsafe fn shared_parts(stmt: *mut pg_sys::Node) -> Vec<Statement> {
                 let drop = stmt.cast::<pg_sys::DropOwnedStmt>();
                 (revoked(&roles((*drop).roles)), false)
             }
-            NodeTag::T_ReassignOwnedStmt => {
-                let reassign = stmt.cast::<pg_sys::ReassignOwnedStmt>();
-                let new = pg_sys::get_rolespec_oid((*reassign).newrole, false);
-                // Only a superuser may give a database to whom he likes; here the server looks at other rights.
-                (vec![[b"ALTER ", &database().1[..], b" OWNER TO ", &name(new)].concat()], true)
-            }
+            // Only a superuser may give a database to whom he likes; here the server looks at other rights. The text is
+            // for `notice` to say.
+            NodeTag::T_ReassignOwnedStmt => (vec![Vec::new()], true),
             _ => return Vec::new(),
         }
     };

@@ -452,7 +452,7 @@ pub(crate) fn announce() {
         message::log(&changes::encode(&changes));
     } else if granted::is_watching()
         && session::writes(Protocol::THIRD)
-        && other_databases::is_elsewhere()
+        && (other_databases::is_elsewhere() || other_databases::concerns_others())
     {
         announce_rights();
     }

@@ -952,19 +952,19 @@ fn nor_are_they_locked(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    let (eve, two) = (owner(a, "cn_locks")?, admin(a, 2)?);
-    a.run(1, "GRANT CREATE ON DATABASE mtm TO cn_locks")?;
+    let (eve, two) = (owner(a, "cn_wages")?, admin(a, 2)?);
+    a.run(1, "GRANT CREATE ON DATABASE mtm TO cn_wages")?;
     eve.run("CREATE TABLE pay(id int PRIMARY KEY)")?;
     two.run("CREATE SCHEMA cn_staff; CREATE TABLE cn_staff.pay(id int PRIMARY KEY)")?;
-    eve.run("BEGIN; ALTER SCHEMA cn_locks RENAME TO cn_staff; LOCK TABLE cn_staff.pay")?;
+    eve.run("BEGIN; ALTER SCHEMA cn_wages RENAME TO cn_staff; LOCK TABLE cn_staff.pay")?;
     let locked = two.one(
         "SELECT string_agg(relation::regclass::text, ' ') FROM pg_locks WHERE mode = 'AccessExclusiveLock'
            AND relation IN (SELECT oid FROM pg_class WHERE relname = 'pay')",
     )?;
     eve.run("ROLLBACK")?;
     two.run("DROP SCHEMA cn_staff CASCADE")?;
-    ensure!(locked == "cn_locks.pay", "node 2 has locked {locked}");
-    a.run(1, "REVOKE CREATE ON DATABASE mtm FROM cn_locks").map(drop)
+    ensure!(locked == "cn_wages.pay", "node 2 has locked {locked}");
+    a.run(1, "REVOKE CREATE ON DATABASE mtm FROM cn_wages").map(drop)
 }
 
 /// A statement of a function lets the position of a new sequence leave before its generated name.

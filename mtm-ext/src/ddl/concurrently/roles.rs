@@ -3,7 +3,7 @@
 //! So each node keeps their numbers. A lock for the whole statement would keep the renaming waiting with a snapshot, for
 //! which the statement waits.
 
-use crate::ddl::context::role_name;
+use crate::ddl::context::{lock_name, role_name};
 use crate::pg::parse::c_text;
 use crate::report;
 use mtm_logrep::ddl::Statement;
@@ -38,10 +38,7 @@ impl Roles {
 
     /// They keep their names on all nodes until the transaction ends, or until [`Self::unlock`].
     pub(super) fn lock(self) {
-        for role in self.0 {
-            // SAFETY: any number can be locked; afterwards others' changes are read as of now.
-            unsafe { pg_sys::LockSharedObject(pg_sys::AuthIdRelationId, role, 0, LOCK) };
-        }
+        self.0.into_iter().for_each(lock_name);
     }
 
     pub(super) fn unlock(self) {

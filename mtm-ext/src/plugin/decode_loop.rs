@@ -18,6 +18,9 @@ use pgrx::pg_sys;
 /// A turn begins no further record after so long.
 const TURN_US: u64 = 1_000;
 
+/// The clock is read after so many bytes of the log: that takes a tenth as long as to pass over a small record.
+const LOOK_BYTES: u64 = 4096;
+
 type Decode = unsafe extern "C-unwind" fn(Context, *mut pg_sys::XLogRecordBuffer);
 
 /// The server's functions without the guard that turns their errors into panics.
@@ -108,7 +111,14 @@ unsafe fn decode(core: Option<Decode>, ctx: Context, buffer: *mut pg_sys::XLogRe
         let reader = (*ctx).reader;
         let flushed = server::GetFlushRecPtr(core::ptr::null_mut());
         let until = proc::now().plus_us(TURN_US);
-        while (*reader).EndRecPtr < flushed && proc::now() < until {
+        let mut looked = (*reader).EndRecPtr;
+        while (*reader).EndRecPtr < flushed {
+            if (*reader).EndRecPtr - looked >= LOOK_BYTES {
+                looked = (*reader).EndRecPtr;
+                if proc::now() >= until {
+                    break;
+                }
+            }
             let mut error: *mut c_char = core::ptr::null_mut();
             // The loop reads again what cannot be read, and says why.
             if server::XLogReadRecord(reader, &raw mut error).is_null() {

@@ -32,6 +32,11 @@ pub(super) unsafe fn adapt(stmt: *mut pg_sys::Node) -> bool {
             NodeTag::T_IndexStmt => {
                 forget_unusable(&mut (*stmt.cast::<pg_sys::IndexStmt>()).tableSpace);
             }
+            NodeTag::T_CreateSchemaStmt => {
+                for part in elements((*stmt.cast::<pg_sys::CreateSchemaStmt>()).schemaElts) {
+                    adapt(part);
+                }
+            }
             NodeTag::T_AlterTableStmt => return adapt_commands(stmt.cast()),
             NodeTag::T_AlterTableMoveAllStmt => {
                 let stmt = stmt.cast::<pg_sys::AlterTableMoveAllStmt>();

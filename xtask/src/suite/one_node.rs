@@ -114,6 +114,8 @@ fn tables_in_tablespaces(a: &Arena) -> Result<()> {
             "ALTER TABLE n_moved ADD UNIQUE (v) USING INDEX TABLESPACE n_fast",
             "CREATE MATERIALIZED VIEW n_view TABLESPACE n_fast AS SELECT * FROM n_moved",
             "CREATE TABLE n_as TABLESPACE n_fast AS SELECT * FROM n_moved",
+            "CREATE SCHEMA n_within CREATE TABLE t(v int) TABLESPACE n_fast CREATE INDEX ON t(v) TABLESPACE n_fast",
+            "DROP SCHEMA n_within CASCADE",
             "SET default_tablespace = n_fast",
             "CREATE TABLE n_default(id int PRIMARY KEY)",
             // Here nothing asks for the default; where there is no such tablespace, something might.

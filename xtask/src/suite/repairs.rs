@@ -461,7 +461,7 @@ fn rows_are_mended_past_no_policy_of_others(a: &Arena) -> Result<()> {
 fn rows_are_mended_whatever_the_session_has_set(a: &Arena) -> Result<()> {
     mends_rows(
         a,
-        "CREATE TABLE rep_a.t(id int PRIMARY KEY, v text[], x xml); INSERT INTO rep_a.t VALUES (1, '{NULL}', 'a<b/>')",
+        "CREATE TABLE rep_a.t(id int PRIMARY KEY, v text[], x xml); INSERT INTO rep_a.t VALUES (1, '{NULL}', E'\\n\\na<b/>')",
         "DELETE FROM rep_a.t; SET array_nulls = off; SET xmloption = document",
         "rep_a.t",
     )

@@ -290,7 +290,9 @@ const TYPED: [&str; 7] = ["timestamp", "date", "time", "interval", "bytea", "mon
 
 impl Column {
     fn value(&self) -> String {
-        format!("r.{}", self.name)
+        // Its own function leaves out the declaration, and a line break.
+        let whole = if self.base == "xml" { "::pg_catalog.text" } else { "" };
+        format!("r.{}{whole}", self.name)
     }
 
     /// Its value in `r` as far as it is the same on all nodes: what is gone is shown by its OID there,

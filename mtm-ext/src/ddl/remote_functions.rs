@@ -131,7 +131,9 @@ unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
         settings: context::settings_of_call(),
     }));
     deferred_triggers::call_begins();
-    let number = statement_stack::begin(Running { everywhere: true, ..Running::default() });
+    let touched = touched_relations::mark();
+    let number =
+        statement_stack::begin(Running { everywhere: true, touched, ..Running::default() });
     // SAFETY: as above.
     Begun { number, query: unsafe { prepared(call, &column, &arguments, desc) } }
 }
@@ -153,9 +155,9 @@ unsafe extern "C-unwind" fn after(desc: *mut pg_sys::QueryDesc, begun: Begun, ro
         };
         deferred_triggers::call_ends(portal.is_some_and(is_clients));
     }
-    if statement_stack::end(begun.number).is_some() {
+    if let Some(running) = statement_stack::end(begun.number) {
         capture::after(captured::Captured::End);
-        let touched = touched_relations::take();
+        let touched = touched_relations::take_since(running.touched);
         touched_relations::unnoted(|| xact::keeping_locks(|| adjustments::make(&touched, false)));
     }
 }

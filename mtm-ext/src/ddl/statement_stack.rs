@@ -42,6 +42,8 @@ pub(super) struct Running {
     pub(super) known_value: bool,
     /// Where what it makes begins, for [`super::generated_names`].
     pub(super) made: usize,
+    /// The same for [`touched_relations`], of a remote call: what came before is for the statement around it to announce.
+    pub(super) touched: usize,
     /// Its number, if what it does to objects is compared between nodes by [`super::changed_objects`].
     pub(super) compared: Option<usize>,
     /// The number of the transaction's command with which it began.
@@ -199,6 +201,14 @@ pub(super) fn keep_relabeled() {
             entry.running.local.extend(tables);
         }
     });
+}
+
+/// The tables whose identity columns the innermost statement copies, and the one that it has made.
+pub(super) fn copied_identities() -> Option<(Vec<pg_sys::Oid>, pg_sys::Oid)> {
+    RUNNING.with_borrow(|all| {
+        let running = &all.last().filter(|entry| !entry.running.copied.is_empty())?.running;
+        Some((running.copied.clone(), running.effects.new_table()?))
+    })
 }
 
 /// Whether none is running.

@@ -84,10 +84,16 @@ pub(super) unsafe fn altered(stmt: *const pg_sys::Node) {
 /// What was created or altered since the last call, within the running subtransaction: what is done about the rest would
 /// be lost if that is rolled back.
 pub(crate) fn take() -> Touched {
+    take_since(0)
+}
+
+/// The same of what came behind a [`mark`].
+pub(super) fn take_since(mark: usize) -> Touched {
     // SAFETY: reads the state of this process' transaction.
     let level = unsafe { pg_sys::GetCurrentTransactionNestLevel() };
-    let touched: Vec<Touch> =
-        TOUCHED.with_borrow_mut(|all| all.extract_if(.., |touch| touch.level >= level).collect());
+    let touched: Vec<Touch> = TOUCHED.with_borrow_mut(|all| {
+        all.extract_if(mark.min(all.len()).., |touch| touch.level >= level).collect()
+    });
     let mut all = touched.iter().map(|touch| touch.relation).collect::<Vec<_>>();
     all.sort_unstable_by_key(|relation| relation.to_u32());
     all.dedup();

@@ -522,10 +522,12 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
         enums::number(stmt, running.known_value, &running.effects);
         touched_relations::altered(stmt);
         super::local_tables::settle(running.local, super::writes_in_rewrites::check_common);
-        if !running.copied.is_empty()
-            && let Some(table) = running.effects.new_table()
+        // With this part a new table gets a sequence. Event triggers may use it before the whole has ended.
+        if running.is_part
+            && tag(stmt) == NodeTag::T_AlterSeqStmt
+            && let Some((sources, table)) = statement_stack::copied_identities()
         {
-            sequences::like_identity(&running.copied, table);
+            sequences::like_identity(&sources, table);
         }
         if running.updates_us {
             sequences::join_cycles();

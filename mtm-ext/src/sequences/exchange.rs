@@ -379,7 +379,7 @@ pub(crate) unsafe fn identity_sources(stmt: *const pg_sys::Node) -> Vec<pg_sys::
     elements.into_iter().filter_map(source).collect()
 }
 
-/// After that CREATE TABLE: the server has copied this node's share of the values, not what their
+/// Within that CREATE TABLE: the server has copied this node's share of the values, not what their
 /// user said.
 pub(crate) fn like_identity(sources: &[pg_sys::Oid], table: pg_sys::Oid) {
     let _superuser = Superuser::begin();

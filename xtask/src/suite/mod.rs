@@ -73,6 +73,7 @@ mod mtmctl;
 mod mtmctl_rights;
 mod names_of_nodes;
 mod neighbours;
+mod nested_statements;
 mod newer;
 mod newer_copies;
 mod no_more_rights;
@@ -253,6 +254,7 @@ const GROUPS: &[&[Check]] = &[
     endless::CHECKS,
     on_the_side::CHECKS,
     changed_names::CHECKS,
+    nested_statements::CHECKS,
     renames::CHECKS,
     moved_fields::CHECKS,
     dropped_meanwhile::CHECKS,

@@ -95,6 +95,7 @@ extern "C-unwind" fn _PG_init() {
     rows::planner_policies::init();
     rows::nobodys_name::init();
     rows::init();
+    rows::unidentified::init();
     rows::custom_settings::init();
     hook::init();
     worker::init();

@@ -320,6 +320,7 @@ pub(super) fn announce(
     IN_BARRIER.set(true);
     // The members are known only now.
     crate::rows::large_objects::refuse_chosen();
+    crate::rows::unidentified::refuse_if_alone();
     crate::ddl::lock_holders::commits(gid);
     TOLD.set(false);
     let kept = if followers.is_empty() {

@@ -44,6 +44,7 @@ pub(super) fn is_possible() -> bool {
         && !commit_record::has_origin()
         && !foreign_data::is_used()
         && !crate::rows::custom_settings::has_said()
+        && crate::rows::unidentified::table().is_none()
         && !walwake::has_synchronous_standbys()
         && !group_record::is_decoded_by_others()
         && group_record::is_plain()

@@ -46,6 +46,7 @@ mod trees;
 mod truncate;
 mod type_modifiers;
 mod types;
+pub mod unidentified;
 mod users_casts;
 
 pub use apply::Applier;

@@ -16,6 +16,7 @@ checks!("referee":
     either_node_goes_on_alone,
     both_lost_one_after_the_other,
     referee_away,
+    rows_without_identity_keep_nobody_out,
 );
 
 const WITHIN: Duration = Duration::from_secs(30);
@@ -163,5 +164,48 @@ fn referee_away(a: &Arena) -> Result<()> {
     duo.is_cleaned()?;
     duo.nodes.expect("SELECT count(*) FROM duo", "5")?;
     all_is_well(&duo.nodes, "duo")?;
+    duo.end()
+}
+
+/// No peer is there to refuse what the log cannot tell it.
+fn rows_without_identity_keep_nobody_out(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let duo = Duo::start(a, "duo")?;
+    duo.nodes.run(
+        1,
+        "CREATE TABLE whole(id int PRIMARY KEY, v int REFERENCES duo ON DELETE CASCADE) PARTITION BY LIST (id);
+         CREATE TABLE part PARTITION OF whole DEFAULT; ALTER TABLE part REPLICA IDENTITY NOTHING;
+         CREATE TABLE own AS SELECT 1 AS id; ALTER TABLE own REPLICA IDENTITY NOTHING; SELECT mtm.make_table_local('own')",
+    )?;
+    duo.node(2)?.kill()?;
+    duo.writes(1, 1)?;
+    let alone = duo.nodes.on(1)?;
+    alone.run("INSERT INTO whole VALUES (1, 1)")?;
+    for statement in [
+        "DELETE FROM part",
+        "UPDATE whole SET v = NULL",
+        "DELETE FROM duo",
+        "WITH w AS (INSERT INTO whole VALUES (1) ON CONFLICT (id) DO UPDATE SET v = NULL) SELECT",
+        "MERGE INTO whole USING duo ON true WHEN MATCHED THEN DELETE",
+        "BEGIN; SAVEPOINT s; DELETE FROM part; RELEASE s; DROP TABLE part; COMMIT",
+        "BEGIN; DELETE FROM part; PREPARE TRANSACTION 'unidentified'",
+    ] {
+        let refused = alone.refused(statement)?;
+        ensure!(
+            refused.state == "55000" && refused.message.contains("part"),
+            "{statement}: {refused}"
+        );
+    }
+    alone.run(
+        "BEGIN; SAVEPOINT s; DELETE FROM part; ROLLBACK TO s;
+         WITH gone AS (DELETE FROM own RETURNING id) INSERT INTO whole SELECT id + 1 FROM gone;
+         MERGE INTO whole USING duo ON false WHEN NOT MATCHED THEN INSERT VALUES (3);
+         DELETE FROM part WHERE id = 9; EXPLAIN DELETE FROM part; COMMIT",
+    )?;
+    duo.node(2)?.start()?;
+    all_online(&duo.nodes)?;
+    duo.nodes.expect("SELECT count(*), count(v) FROM whole", "3,1")?;
     duo.end()
 }

@@ -33,6 +33,15 @@ pub(super) unsafe fn know(of: Oid) {
     }
 }
 
+/// The types of a composite type's columns, without a lock.
+///
+/// # Safety
+/// As [`know`]; the type exists.
+pub(super) unsafe fn fields(of: Oid) -> Vec<Oid> {
+    // SAFETY: the caller's promise.
+    unsafe { columns(pg_sys::lookup_type_cache(of, 0)) }
+}
+
 /// The types of a composite type's columns, which the cache knows from now on.
 unsafe fn columns(entry: *mut pg_sys::TypeCacheEntry) -> Vec<Oid> {
     /// Far from the numbers that the server gives to what it looks up itself.

@@ -10,7 +10,7 @@ use pgrx::{PgTryBuilder, pg_sys, varlena};
 
 use super::invalidation::may_be_stale;
 use super::send_plan::{How, Identity, SendColumn, SendPlan};
-use super::{composite, trees};
+use super::{composite, trees, xml};
 use crate::guc;
 use crate::pg::compat;
 use crate::pg::memory::memory_context;
@@ -495,6 +495,7 @@ unsafe fn put_value(
                 let sent = pg_sys::SendFunctionCall(function, datum);
                 to.binary(varlena::varlena_to_byte_slice(sent));
             }
+            How::Xml => to.text(xml::text(column.of, datum).to_bytes()),
             // Its name may stand for several; the server's own have the same number on all nodes.
             How::Object(_) if (datum.value() as u32) < pg_sys::FirstUnpinnedObjectId => {
                 to.text((datum.value() as u32).to_string().as_bytes());

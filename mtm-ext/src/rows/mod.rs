@@ -48,6 +48,7 @@ mod type_modifiers;
 mod types;
 pub mod unidentified;
 mod users_casts;
+mod xml;
 
 pub use apply::Applier;
 pub use conflicts::Catalog;

@@ -27,6 +27,8 @@ pub(super) enum How {
     Output(pg_sys::FmgrInfo),
     /// The same for the name of an object.
     Object(pg_sys::FmgrInfo),
+    /// See [`super::xml`].
+    Xml,
 }
 
 pub(super) struct SendColumn {
@@ -259,6 +261,9 @@ unsafe fn how(typid: Oid, binary: bool, context: pg_sys::MemoryContext, stamp: &
     // SAFETY: catalog lookups; the functions' memory is the plan's.
     unsafe {
         composite::know(typid);
+        if !(binary && typid == pg_sys::XMLOID) && super::xml::is_within(typid, stamp) {
+            return How::Xml;
+        }
         let mut varlena = false;
         let mut function = pg_sys::InvalidOid;
         if binary && types::goes_binary(typid, stamp, 0) || types::takes_no_input(typid) {
@@ -273,10 +278,6 @@ unsafe fn how(typid: Oid, binary: bool, context: pg_sys::MemoryContext, stamp: &
         } else {
             pg_sys::getTypeOutputInfo(typid, &mut function, &mut varlena);
             let base = pg_sys::getBaseType(typid);
-            // Its own function leaves the declaration out. It is stored as a text is, and read without a change.
-            if base == pg_sys::XMLOID {
-                function = pg_sys::F_TEXTOUT.into();
-            }
             let function = function_info(function, context);
             match types::names_an_object(base) {
                 true => How::Object(function),

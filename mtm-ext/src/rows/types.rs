@@ -124,11 +124,7 @@ pub(super) unsafe fn goes_binary(typid: Oid, stamp: &mut Stamp, depth: u32) -> b
                     is_built_in(typid) && !names_an_object(typid) && has_send(typid)
                 }
             }
-            pg_sys::TYPTYPE_DOMAIN => {
-                let base = pg_sys::getBaseType(typid);
-                // An XML value's bytes are copied, not parsed, which its receive function would do.
-                base != pg_sys::XMLOID && goes_binary(base, stamp, depth + 1)
-            }
+            pg_sys::TYPTYPE_DOMAIN => goes_binary(pg_sys::getBaseType(typid), stamp, depth + 1),
             pg_sys::TYPTYPE_RANGE => {
                 goes_binary(pg_sys::get_range_subtype(typid), stamp, depth + 1)
             }

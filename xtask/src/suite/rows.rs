@@ -26,6 +26,7 @@ checks!("rows":
     settings_that_change_what_is_read,
     functions_of_tables_as_the_owner,
     xml_keeps_its_declaration,
+    xml_within_other_values_stays_as_it_is,
 );
 
 /// Column definitions and values; updated afterwards through a key of another type.
@@ -414,4 +415,28 @@ fn xml_keeps_its_declaration(a: &Arena) -> Result<()> {
     a.expect("SELECT count(*) FROM xml_owner.t WHERE x::text = d::text", "1")?;
     a.run(2, "DELETE FROM xml_owner.t WHERE x::text <> d::text")?;
     a.expect("SELECT d::text FROM xml_owner.t", VALUE)
+}
+
+/// The server also leaves out one line break at the beginning, each time.
+fn xml_within_other_values_stays_as_it_is(a: &Arena) -> Result<()> {
+    if !a.built_with("--with-libxml")? {
+        return Ok(());
+    }
+    let session = owner(a, "xml_nested")?;
+    session.run(
+        r#"CREATE DOMAIN d AS xml; CREATE TYPE c AS (n int, gone int, x d, s text); ALTER TYPE c DROP ATTRIBUTE gone;
+           CREATE TYPE r AS RANGE (subtype = c, multirange_type_name = m);
+           CREATE TABLE t(x xml, a xml[], c c, cs c[], m m, none xml[] DEFAULT '{}', r r DEFAULT 'empty');
+           INSERT INTO t SELECT x, array_fill(x, '{1,2}', '{0,5}'), (NULL, x, '')::c, ARRAY[NULL, (1, x, '"\')::c],
+               m(r(NULL, (1, x, NULL)::c, '(]'), r((2, x, NULL)::c, (3, x, NULL)::c))
+             FROM unnest(ARRAY[E'\n\n<a/>', '<?xml version="1.0"?><a b="\,{(">é</a>', '', 'NULL']::xml[]) x"#,
+    )?;
+    let whole = "SELECT count(*) FROM xml_nested.t WHERE x::text = ALL (ARRAY[
+        a[0][6]::text, (c).x::text, (cs[2]).x::text, (upper(m)).x::text])";
+    a.expect(whole, "4")?;
+    a.same("SELECT t::text FROM xml_nested.t ORDER BY 1")?;
+    a.run(2, "UPDATE xml_nested.t SET none = NULL")?;
+    a.expect(whole, "4")?;
+    a.run(3, "DELETE FROM xml_nested.t")?;
+    a.expect("SELECT count(*) FROM xml_nested.t", "0")
 }

@@ -1,0 +1,185 @@
+//! The text of values with `xml` in them.
+//!
+//! The server's functions leave out its declaration and a line break at its beginning, so other nodes would store something
+//! else. It is stored as a text is, and read without a change: only the writing is done here.
+
+use super::invalidation::Stamp;
+use super::{composite, nested_types, types};
+use crate::pg::ranges;
+use core::ffi::CStr;
+use pgrx::pg_sys::{self, Datum, Oid, StringInfo};
+
+/// Whether it is within values of this type. What is asked of the catalogs is noted in `stamp`.
+///
+/// # Safety
+/// In an output plugin's callback.
+pub(super) unsafe fn is_within(of: Oid, stamp: &mut Stamp) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let fields = |one| {
+            stamp.depends_on(pg_sys::get_typ_typrelid(one));
+            composite::fields(one)
+        };
+        nested_types::within(of, fields).contains(&pg_sys::XMLOID)
+    }
+}
+
+/// What the type's input function makes the same value of. It is in the server's memory, which limits its length: each level
+/// doubles the quotes.
+///
+/// # Safety
+/// As [`is_within`]; the value is of this type, and the current memory context lives as long as the text.
+pub(super) unsafe fn text<'a>(of: Oid, value: Datum) -> &'a CStr {
+    // SAFETY: the caller's promise; each value is read as what its type says.
+    unsafe {
+        pg_sys::check_stack_depth();
+        let of = pg_sys::getBaseType(of);
+        let write = match pg_sys::get_typtype(of) as u8 {
+            pg_sys::TYPTYPE_COMPOSITE => row,
+            pg_sys::TYPTYPE_RANGE => range,
+            pg_sys::TYPTYPE_MULTIRANGE => multirange,
+            _ if of == pg_sys::XMLOID => return types::text(pg_sys::TEXTOID, value),
+            _ if of == pg_sys::XMLARRAYOID || !types::is_built_in(pg_sys::get_element_type(of)) => {
+                return array(of, value);
+            }
+            _ => return types::text(of, value),
+        };
+        let out = pg_sys::makeStringInfo();
+        write(out, of, pg_sys::pg_detoast_datum(value.cast_mut_ptr()));
+        CStr::from_ptr((*out).data)
+    }
+}
+
+/// # Safety
+/// As [`text`], of an array.
+unsafe fn array<'a>(of: Oid, value: Datum) -> &'a CStr {
+    // SAFETY: the caller's promise. The lengths of the dimensions follow the header, and their lower bounds these; the server gives
+    // `count` elements.
+    unsafe {
+        let array = pg_sys::pg_detoast_datum(value.cast_mut_ptr()).cast::<pg_sys::ArrayType>();
+        let (element, depth) = ((*array).elemtype, (*array).ndim);
+        // Other types may have another delimiter than text has.
+        if !is_within(element, &mut Stamp::begin(pg_sys::InvalidOid)) {
+            return types::text(of, value);
+        }
+        let (mut values, mut nulls, mut count) = Default::default();
+        let align = (*pg_sys::lookup_type_cache(element, 0)).typalign;
+        pg_sys::deconstruct_array(
+            array,
+            element,
+            -1,
+            false,
+            align,
+            &mut values,
+            &mut nulls,
+            &mut count,
+        );
+        for at in (0..count as usize).filter(|at| !*nulls.add(*at)) {
+            *values.add(at) =
+                pg_sys::cstring_to_text(text(element, *values.add(at)).as_ptr()).into();
+        }
+        let lengths = array.add(1).cast::<core::ffi::c_int>();
+        let (lower, align) =
+            (lengths.add(depth as usize), pg_sys::TYPALIGN_INT as core::ffi::c_char);
+        let texts = pg_sys::construct_md_array(
+            values,
+            nulls,
+            depth,
+            lengths,
+            lower,
+            pg_sys::TEXTOID,
+            -1,
+            false,
+            align,
+        );
+        types::text(pg_sys::TEXTARRAYOID, texts.into())
+    }
+}
+
+/// # Safety
+/// As [`text`], of a composite that is not toasted.
+unsafe fn row(out: StringInfo, of: Oid, value: *mut pg_sys::varlena) {
+    // SAFETY: the caller's promise. The descriptor is a copy, and there is room for its columns.
+    unsafe {
+        composite::know(of);
+        let desc = pg_sys::lookup_rowtype_tupdesc_copy(of, -1);
+        let columns = types::attributes(desc);
+        let (mut values, mut nulls) =
+            (vec![Datum::from(0); columns.len()], vec![true; columns.len()]);
+        let t_len = pgrx::varlena::varsize_any(value) as u32;
+        let mut tuple = pg_sys::HeapTupleData { t_len, t_data: value.cast(), ..Default::default() };
+        pg_sys::heap_deform_tuple(&mut tuple, desc, values.as_mut_ptr(), nulls.as_mut_ptr());
+        let fields = columns.iter().enumerate().filter(|(_, column)| !column.attisdropped);
+        list(
+            out,
+            *b"()",
+            fields.map(|(at, column)| (!nulls[at]).then_some((column.atttypid, values[at]))),
+        );
+        pg_sys::FreeTupleDesc(desc);
+    }
+}
+
+/// # Safety
+/// As [`text`], of a range that is not toasted.
+unsafe fn range(out: StringInfo, of: Oid, value: *mut pg_sys::varlena) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let Some([lower, upper]) = ranges::bounds(of, value) else { return append(out, b"empty") };
+        let brackets = [b"(["[usize::from(lower.inclusive)], b")]"[usize::from(upper.inclusive)]];
+        let subtype = pg_sys::get_range_subtype(of);
+        list(
+            out,
+            brackets,
+            [lower, upper].map(|bound| (!bound.infinite).then_some((subtype, bound.val))),
+        );
+    }
+}
+
+/// # Safety
+/// As [`text`], of a multirange that is not toasted.
+unsafe fn multirange(out: StringInfo, of: Oid, value: *mut pg_sys::varlena) {
+    // SAFETY: the caller's promise; its ranges are new copies.
+    unsafe {
+        let of = pg_sys::get_multirange_range(of);
+        append(out, b"{");
+        for (at, one) in ranges::of_multirange(of, value).into_iter().enumerate() {
+            append(out, if at == 0 { b"" } else { b"," });
+            range(out, of, one.cast_mut_ptr());
+        }
+        append(out, b"}");
+    }
+}
+
+/// Fields or bounds in quotes, and nothing for those that are missing.
+///
+/// # Safety
+/// As [`text`], of each.
+unsafe fn list(
+    out: StringInfo,
+    [open, close]: [u8; 2],
+    all: impl IntoIterator<Item = Option<(Oid, Datum)>>,
+) {
+    let is_doubled = |byte: &u8| b"\"\\".contains(byte);
+    // SAFETY: the caller's promise.
+    unsafe {
+        append(out, &[open]);
+        for (at, one) in all.into_iter().enumerate() {
+            append(out, if at == 0 { b"" } else { b"," });
+            let Some((of, value)) = one else { continue };
+            append(out, b"\"");
+            for piece in text(of, value).to_bytes().split_inclusive(is_doubled) {
+                append(out, piece);
+                append(out, piece.last().copied().filter(is_doubled).as_slice());
+            }
+            append(out, b"\"");
+        }
+        append(out, &[close]);
+    }
+}
+
+/// # Safety
+/// The buffer is initialized.
+unsafe fn append(out: StringInfo, bytes: &[u8]) {
+    // SAFETY: the caller's promise; no text of the server has 1 GB.
+    unsafe { pg_sys::appendBinaryStringInfo(out, bytes.as_ptr().cast(), bytes.len() as i32) }
+}

@@ -231,6 +231,9 @@ pub fn peek(bytes: &[u8]) -> Result<(Option<Rows>, bool), DecodeError> {
     if crate::settings::is_settings(bytes) {
         return crate::settings::decode(bytes).map(|_| (None, true));
     }
+    if crate::signatures::is_signatures(bytes) {
+        return crate::signatures::decode(bytes).map(|_| (None, true));
+    }
     if crate::large_objects::is_large_objects(bytes) {
         return crate::large_objects::decode(bytes).map(|_| (None, true));
     }

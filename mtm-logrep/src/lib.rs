@@ -25,6 +25,7 @@ pub mod rights;
 pub mod row;
 pub mod sequences;
 pub mod settings;
+pub mod signatures;
 pub mod stream;
 pub mod subscriptions;
 pub mod syncpoint;

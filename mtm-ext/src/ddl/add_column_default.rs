@@ -170,6 +170,9 @@ fn send(table: pg_sys::Oid, number: i16, column: &[u8], computed: Computed) {
             "Add the column first, and the index or constraint in a second statement.",
         );
     }
+    if rows::signatures::are_needed_for(rights::User::current().role()) {
+        super::message::log(&rows::signatures::message(table));
+    }
     let table = crate::pg::catalog::qualified_name(table);
     let body = [
         b"BEGIN PERFORM mtm.set_missing_value(",

@@ -50,10 +50,8 @@ pub(super) fn check(payload: &[u8]) {
             "",
         );
     }
-    report::error(
-        PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
-        format!("could not serialize access due to concurrent changes of relation {name}"),
+    crate::rows::changed_meanwhile(
+        &name,
         "It was dropped where the statement was given, and not here.",
-        "Retry the transaction. If it fails again, the definitions on the nodes differ.",
     );
 }

@@ -49,14 +49,6 @@ impl Effects {
         self.new_of(&[pg_sys::RELKIND_RELATION, pg_sys::RELKIND_MATVIEW])
     }
 
-    /// The relations that it has altered, but for their columns.
-    pub(super) fn altered_relations(&self) -> impl Iterator<Item = Oid> {
-        let altered = self.0.iter().filter(|one| one.access == ObjectAccessType::OAT_POST_ALTER);
-        altered
-            .filter(|one| one.class == pg_sys::RelationRelationId && one.column == 0)
-            .map(|one| one.object)
-    }
-
     /// The partitioned tables that it has made.
     pub(super) fn new_partitioned(&self) -> impl Iterator<Item = Oid> {
         self.new_of(&[pg_sys::RELKIND_PARTITIONED_TABLE])

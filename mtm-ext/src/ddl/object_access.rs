@@ -146,11 +146,14 @@ extern "C-unwind" fn note(
             table_rewrite::created(object);
             crate::ddl::own_schema::created(object);
             if !internal {
-                super::named_relations::created(object);
+                super::named_relations::announce(object);
             }
         }
         pg_sys::ObjectAccessType::OAT_POST_ALTER => {
             touch(object, false);
+            if sub == 0 && !internal {
+                super::named_relations::announce(object);
+            }
         }
         // Also for children of the tables that are named, and for those that refer to them.
         pg_sys::ObjectAccessType::OAT_TRUNCATE => {

@@ -548,8 +548,6 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
             }
             capture::after(captured);
             if !stays_here {
-                // SAFETY: a utility statement.
-                unsafe { super::named_relations::renamed(stmt, &running.effects) };
                 super::relabeled_columns::check(&running.effects, &running.rewrites);
                 xact::keeping_locks(|| generated_names::announce(running.made));
                 super::hash_partitions::check(&running.effects);

@@ -170,16 +170,38 @@ fn committed_names(relation: Oid) -> Option<[Vec<u8>; 3]> {
     })
 }
 
+/// The name of a role, unless it is a superuser. Inside a transaction, or with a snapshot for catalogs.
+pub fn ordinary_role_name(role: Oid) -> Option<Vec<u8>> {
+    // SAFETY: the row is read as one of its catalog, whose first column is the OID.
+    unsafe {
+        let read = |role: &pg_sys::FormData_pg_authid| {
+            (!role.rolsuper).then(|| parse::bytes(role.rolname.data.as_ptr()))
+        };
+        row(pg_sys::AuthIdRelationId, pg_sys::AuthIdOidIndexId, role, core::ptr::null_mut(), read)?
+    }
+}
+
 /// Whether a relation had its name, in its schema, before this transaction. Inside a transaction.
 pub fn had_its_name(relation: Oid) -> bool {
+    as_committed(|before| name_as_of(before, relation))
+        == name_as_of(core::ptr::null_mut(), relation)
+}
+
+/// The schema and the name that the running command has given a relation, unless it had them before this transaction.
+pub fn new_name(relation: Oid) -> Option<(Oid, Vec<u8>)> {
+    let new = name_as_of(&raw mut pg_sys::SnapshotSelfData, relation);
+    let is_new = |snapshot| name_as_of(snapshot, relation) != new;
+    (is_new(core::ptr::null_mut()) && as_committed(is_new)).then_some(new)?
+}
+
+fn name_as_of(snapshot: pg_sys::Snapshot, relation: Oid) -> Option<(Oid, Vec<u8>)> {
     // SAFETY: inside a transaction. The row is read as one of its catalog, whose first column is the OID.
-    let named = |snapshot| unsafe {
+    unsafe {
         let read = |class: &pg_sys::FormData_pg_class| {
             (class.relnamespace, parse::bytes(class.relname.data.as_ptr()))
         };
         row(pg_sys::RelationRelationId, pg_sys::ClassOidIndexId, relation, snapshot, read)
-    };
-    as_committed(named) == named(core::ptr::null_mut())
+    }
 }
 
 /// Runs `look` with a snapshot of all that is committed, and of nothing that this transaction has written.

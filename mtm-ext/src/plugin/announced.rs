@@ -131,6 +131,7 @@ pub(super) unsafe extern "C-unwind" fn message(
             let plugin = plugin(ctx);
             if plugin.current.as_ref().is_some_and(|current| !current.failed) {
                 take_ddl(plugin, content);
+                plugin.encoder.heed(content);
                 // Pages of large objects may be many.
                 if plugin.buffer.len() >= PIECE_BYTES && !plugin.group.is_replaying() {
                     send_piece(ctx, false);

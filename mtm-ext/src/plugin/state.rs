@@ -5,7 +5,7 @@ use mtm_core::{GenNum, Gid, LocalXid, Lsn};
 use mtm_logrep::early::Early;
 use mtm_logrep::journal::UserPrepared;
 use pgrx::pg_sys;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Current {
     pub(super) gid: Gid,
@@ -42,6 +42,8 @@ impl Marks {
 #[derive(Default)]
 pub(super) struct Streams {
     pub(super) all: BTreeMap<u32, Early>,
+    /// Those whose rows come behind their tables' signatures.
+    pub(super) signed: BTreeSet<u32>,
     /// The one of which a part is being sent.
     pub(super) current: u32,
     /// The (sub)transaction that the message being built speaks of; 0 is none.
@@ -53,6 +55,12 @@ pub(super) struct Streams {
 impl Streams {
     pub(super) fn current(&mut self) -> &mut Early {
         self.all.entry(self.current).or_default()
+    }
+
+    /// No more of this one is sent.
+    pub(super) fn end(&mut self, xid: u32) -> Option<Early> {
+        self.signed.remove(&xid);
+        self.all.remove(&xid)
     }
 }
 

@@ -72,6 +72,10 @@ fn speak_of(plugin: &mut Plugin, subxid: u32) {
     if plugin.streams.speaks_of != subxid {
         plugin.streams.speaks_of = subxid;
         RowWriter::new(&mut plugin.buffer).subxact(subxid);
+        // A peer passes over those of a subtransaction that is rolled back.
+        if plugin.streams.signed.contains(&plugin.streams.current) {
+            plugin.encoder.sign_anew();
+        }
     }
 }
 
@@ -304,6 +308,10 @@ unsafe fn append_message(
                 if travels {
                     speak_of(plugin, subxid);
                     RowWriter::new(&mut plugin.buffer).ddl(content);
+                    plugin.encoder.heed(content);
+                    if plugin.encoder.signs() {
+                        plugin.streams.signed.insert(plugin.streams.current);
+                    }
                     if plugin.buffer.len() >= PIECE_BYTES {
                         send_part(ctx);
                     }
@@ -361,7 +369,7 @@ unsafe extern "C-unwind" fn stream_commit(ctx: Context, txn: Txn, _lsn: pg_sys::
 pub(super) unsafe fn drop_early(ctx: Context, xid: u32) {
     // SAFETY: the caller's promise.
     unsafe {
-        if plugin(ctx).streams.all.remove(&xid).is_some() {
+        if plugin(ctx).streams.end(xid).is_some() {
             send(ctx, &StreamMessage::EarlyAbort { xid });
         }
     }
@@ -374,7 +382,7 @@ unsafe extern "C-unwind" fn stream_prepare(ctx: Context, txn: Txn, _lsn: pg_sys:
     unsafe {
         let xid = (*txn).xid.into_inner();
         let plugin = plugin(ctx);
-        let early = plugin.streams.all.remove(&xid).unwrap_or_default();
+        let early = plugin.streams.end(xid).unwrap_or_default();
         let Some(current) = &mut plugin.current else { return };
         let (gid, lsn) = (current.gid, current.lsn);
         if flags::was_any_aborted_concurrently(txn) {

@@ -7,6 +7,7 @@ use mtm_logrep::large_objects;
 use mtm_logrep::notify::Notifications;
 use mtm_logrep::row::{Old, Relation, RowMessage, RowReader, Step, Strength, Tables, Tuple, Value};
 use mtm_logrep::settings::is_settings;
+use mtm_logrep::signatures::is_signatures;
 use mtm_logrep::stream::Children;
 use pgrx::pg_sys;
 
@@ -202,6 +203,9 @@ impl Applier {
                     self.settle();
                     on_peer::note(bytes).unwrap_or_else(|e| error::malformed(&e));
                 }
+                // The members have compared it. Since then a role may have got another name.
+                RowMessage::Ddl(bytes) if is_signatures(bytes) && self.is_committed => {}
+                RowMessage::Ddl(bytes) if is_signatures(bytes) => super::signatures::check(bytes),
                 RowMessage::Ddl(bytes) => {
                     self.settle();
                     match Message::decode(bytes) {

@@ -2,7 +2,7 @@
 
 use crate::pg::{bgworker, session};
 use core::panic::AssertUnwindSafe;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use mtm_logrep::row::{RowWriter, Strength, TupleWriter};
 use pgrx::pg_sys::panic::CaughtError;
@@ -10,7 +10,7 @@ use pgrx::{PgTryBuilder, pg_sys, varlena};
 
 use super::invalidation::may_be_stale;
 use super::send_plan::{How, Identity, SendColumn, SendPlan};
-use super::{composite, trees, xml};
+use super::{composite, signatures, trees, xml};
 use crate::guc;
 use crate::pg::compat;
 use crate::pg::memory::memory_context;
@@ -54,12 +54,47 @@ pub struct RowEncoder {
     parent: pg_sys::MemoryContext,
     /// Reset after each change.
     scratch: pg_sys::MemoryContext,
-    transaction: u64,
-    described: u32,
-    /// All descriptions of the blob, one behind the other.
-    descriptions: Vec<u8>,
+    blob: Blob,
     new: Deformed,
     old: Deformed,
+}
+
+/// What has been said of tables in the blob that is being written.
+#[derive(Default)]
+struct Blob {
+    number: u64,
+    described: u32,
+    /// All descriptions, one behind the other.
+    descriptions: Vec<u8>,
+    /// Tables whose [`signatures`] hold for the next row; `None` while rows need none.
+    signed: Option<HashSet<pg_sys::Oid>>,
+}
+
+impl Blob {
+    /// Appends what has to be known of a table before its next change. Returns its number.
+    ///
+    /// # Safety
+    /// In a callback; the plan is of this open table.
+    unsafe fn introduce(
+        &mut self,
+        table: pg_sys::Relation,
+        plan: &mut SendPlan,
+        out: &mut Vec<u8>,
+    ) -> u32 {
+        // SAFETY: the caller's promise.
+        unsafe {
+            if self.signed.as_mut().is_some_and(|signed| signed.insert((*table).rd_id)) {
+                RowWriter::new(out).ddl(&signatures::decoded_message(table));
+            }
+        }
+        if plan.described.0 != self.number {
+            RowWriter::new(out).described(&plan.description);
+            RowWriter::new(&mut self.descriptions).described(&plan.description);
+            plan.described = (self.number, self.described);
+            self.described += 1;
+        }
+        plan.described.1
+    }
 }
 
 /// Settings that say how rows travel. They hold from the next transaction on.
@@ -135,9 +170,7 @@ impl RowEncoder {
             settings: Settings::default(),
             parent,
             scratch,
-            transaction: 0,
-            described: 0,
-            descriptions: Vec::new(),
+            blob: Blob::default(),
             new: Deformed::default(),
             old: Deformed::default(),
         }
@@ -153,14 +186,32 @@ impl RowEncoder {
             }
         }
         trees::forget();
-        self.transaction += 1;
-        self.described = 0;
-        self.descriptions.clear();
+        self.blob.number += 1;
+        self.blob.described = 0;
+        self.blob.descriptions.clear();
+        self.blob.signed = None;
+    }
+
+    /// Whether rows of this blob come behind their tables' [`signatures`].
+    pub const fn signs(&self) -> bool {
+        self.blob.signed.is_some()
+    }
+
+    /// From here on they do, and those that were given do not count.
+    pub fn sign_anew(&mut self) {
+        self.blob.signed = Some(HashSet::new());
+    }
+
+    /// Takes notice of a message about a schema change.
+    pub fn heed(&mut self, ddl: &[u8]) {
+        if self.signs() || signatures::are_needed_after(ddl) {
+            self.sign_anew();
+        }
     }
 
     /// The descriptions of tables that are in the blob so far, as a part of another one.
     pub fn descriptions(&self) -> &[u8] {
-        &self.descriptions
+        &self.blob.descriptions
     }
 
     /// Appends an INSERT, UPDATE or DELETE, and the table's description on its first use. The row
@@ -208,7 +259,6 @@ impl RowEncoder {
                 Type::REORDER_BUFFER_CHANGE_DELETE => "DELETE",
                 _ => return Ok(Encoded::Skipped),
             };
-            let (transaction, described) = (self.transaction, self.described);
             let plan = fresh_plan(
                 &mut self.plans,
                 relation,
@@ -232,14 +282,8 @@ impl RowEncoder {
             if !old.is_null() {
                 self.old.take(old, home);
             }
+            let number = self.blob.introduce(relation, plan, out);
             let mut w = RowWriter::new(out);
-            if plan.described.0 != transaction {
-                w.described(&plan.description);
-                RowWriter::new(&mut self.descriptions).described(&plan.description);
-                plan.described = (transaction, described);
-                self.described += 1;
-            }
-            let number = plan.described.1;
             match action {
                 "INSERT" => put_row(w.insert(number, plan.columns.len()), plan, &self.new, true),
                 "UPDATE" => {
@@ -281,7 +325,6 @@ impl RowEncoder {
         // SAFETY: the caller's promise; the context switched to is ours and switched back from.
         unsafe {
             let before = pg_sys::MemoryContextSwitchTo(self.scratch);
-            let (transaction, described) = (self.transaction, self.described);
             let plan = fresh_plan(
                 &mut self.plans,
                 relation,
@@ -293,14 +336,9 @@ impl RowEncoder {
             let mut encoded = Ok(Encoded::Skipped);
             if !plan.skip && plan.identity != Identity::Nothing {
                 self.old.take(row, relation);
+                let number = self.blob.introduce(relation, plan, out);
                 let mut w = RowWriter::new(out);
-                if plan.described.0 != transaction {
-                    w.described(&plan.description);
-                    RowWriter::new(&mut self.descriptions).described(&plan.description);
-                    plan.described = (transaction, described);
-                    self.described += 1;
-                }
-                w.lock(plan.described.1, strength);
+                w.lock(number, strength);
                 encoded = unless_unwritable(|| {
                     put_old(&mut w, plan, &self.old);
                     Ok(Encoded::Appended)
@@ -328,7 +366,6 @@ impl RowEncoder {
             let truncate = (*change).data.truncate;
             let mut numbers = Vec::with_capacity(relations.len());
             for relation in relations {
-                let (transaction, number) = (self.transaction, self.described);
                 let plan = fresh_plan(
                     &mut self.plans,
                     *relation,
@@ -340,13 +377,7 @@ impl RowEncoder {
                 if plan.skip {
                     continue;
                 }
-                if plan.described.0 != transaction {
-                    RowWriter::new(out).described(&plan.description);
-                    RowWriter::new(&mut self.descriptions).described(&plan.description);
-                    plan.described = (transaction, number);
-                    self.described += 1;
-                }
-                numbers.push(plan.described.1);
+                numbers.push(self.blob.introduce(*relation, plan, out));
             }
             pg_sys::MemoryContextSwitchTo(before);
             pg_sys::MemoryContextReset(self.scratch);

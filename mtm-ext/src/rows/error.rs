@@ -218,3 +218,13 @@ pub(super) unsafe fn show(slot: *mut pg_sys::TupleTableSlot, places: &[usize]) -
         format!("({})=({})", names.join(", "), values.join(", "))
     }
 }
+
+/// The name of a relation means something else here than on the transaction's origin.
+pub(crate) fn changed_meanwhile(name: &str, detail: &str) -> ! {
+    crate::report::error(
+        PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
+        format!("could not serialize access due to concurrent changes of relation {name}"),
+        detail,
+        "Retry the transaction. If it fails again, the definitions on the nodes differ.",
+    )
+}

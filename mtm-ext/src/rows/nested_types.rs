@@ -14,19 +14,28 @@ pub(super) unsafe fn within(of: Oid, mut columns: impl FnMut(Oid) -> Vec<Oid>) -
     let (mut all, mut seen, mut next) = (vec![of], HashSet::new(), 0);
     while let Some(&one) = all.get(next) {
         next += 1;
-        // SAFETY: cache look-ups, which give 0 for a type of another kind, or none.
-        let inner = unsafe {
-            match pg_sys::get_typtype(one) as u8 {
-                pg_sys::TYPTYPE_COMPOSITE => columns(one),
-                pg_sys::TYPTYPE_DOMAIN => vec![pg_sys::getBaseType(one)],
-                pg_sys::TYPTYPE_RANGE => vec![pg_sys::get_range_subtype(one)],
-                pg_sys::TYPTYPE_MULTIRANGE => vec![pg_sys::get_multirange_range(one)],
-                _ => vec![pg_sys::get_element_type(one)],
-            }
-        };
-        all.extend(inner.into_iter().filter(|one| *one != pg_sys::InvalidOid && seen.insert(*one)));
+        // SAFETY: the caller's promise.
+        all.extend(unsafe { parts(one, &mut columns) }.into_iter().filter(|one| seen.insert(*one)));
     }
     all
+}
+
+/// The types that a value of this one is made of, without those within them.
+///
+/// # Safety
+/// As [`within`].
+pub(super) unsafe fn parts(of: Oid, columns: impl FnOnce(Oid) -> Vec<Oid>) -> Vec<Oid> {
+    // SAFETY: cache look-ups, which give 0 for a type of another kind, or none.
+    let part = unsafe {
+        match pg_sys::get_typtype(of) as u8 {
+            pg_sys::TYPTYPE_COMPOSITE => return columns(of),
+            pg_sys::TYPTYPE_DOMAIN => pg_sys::getBaseType(of),
+            pg_sys::TYPTYPE_RANGE => pg_sys::get_range_subtype(of),
+            pg_sys::TYPTYPE_MULTIRANGE => pg_sys::get_multirange_range(of),
+            _ => pg_sys::get_element_type(of),
+        }
+    };
+    Vec::from_iter((part != pg_sys::InvalidOid).then_some(part))
 }
 
 /// The types of a composite type's columns, under the lock that the server takes for that.

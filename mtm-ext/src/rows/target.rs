@@ -198,8 +198,16 @@ fn missing_column(remote: &Relation<'_>, column: &[u8], what: &str) -> ! {
 /// # Safety
 /// As [`Target::resolve`].
 pub(super) unsafe fn find(remote: &Relation<'_>, lock: pg_sys::LOCKMODE) -> Oid {
-    let schema = std::ffi::CString::new(remote.schema());
-    let name = std::ffi::CString::new(remote.name());
+    // SAFETY: the caller's promise.
+    unsafe { find_named(remote.schema(), remote.name(), lock) }
+}
+
+/// The same by its names.
+///
+/// # Safety
+/// As [`Target::resolve`].
+pub(super) unsafe fn find_named(schema: &[u8], name: &[u8], lock: pg_sys::LOCKMODE) -> Oid {
+    let (schema, name) = (std::ffi::CString::new(schema), std::ffi::CString::new(name));
     let (Ok(schema), Ok(name)) = (schema, name) else {
         error::malformed(&"a zero byte in a name");
     };

@@ -317,6 +317,20 @@ unsafe fn has_send(typid: Oid) -> bool {
     }
 }
 
+/// The type over which a domain is defined, which may be another domain.
+///
+/// # Safety
+/// As [`goes_binary`].
+pub(super) unsafe fn below_domain(typid: Oid) -> Option<Oid> {
+    // SAFETY: a syscache entry is valid until it is released.
+    unsafe {
+        let tuple = type_tuple(typid);
+        let below = (*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_type>()).typbasetype;
+        pg_sys::ReleaseSysCache(tuple);
+        (below != pg_sys::InvalidOid).then_some(below)
+    }
+}
+
 /// # Safety
 /// As [`goes_binary`]; the caller releases it.
 unsafe fn type_tuple(typid: Oid) -> pg_sys::HeapTuple {

@@ -120,6 +120,7 @@ mod settings;
 mod shared_rights;
 mod shares;
 mod shop;
+mod signatures;
 mod standby;
 mod standstill;
 mod statement_retries;
@@ -254,6 +255,7 @@ const GROUPS: &[&[Check]] = &[
     endless::CHECKS,
     on_the_side::CHECKS,
     changed_names::CHECKS,
+    signatures::CHECKS,
     nested_statements::CHECKS,
     renames::CHECKS,
     moved_fields::CHECKS,

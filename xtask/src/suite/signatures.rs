@@ -1,0 +1,154 @@
+//! After a role's schema change, his rows go to no table of another owner or of other types, whatever the statement has
+//! come to mean on a peer.
+
+use super::arena::Arena;
+use super::checks;
+use super::failing::admin;
+use super::no_more_rights::session_of;
+use super::on_the_side::owner;
+use crate::cluster::Kind;
+use anyhow::{Result, ensure};
+
+checks!("signatures":
+    no_value_gets_past_the_check_of_a_domain,
+    no_row_gets_to_the_table_of_another_owner,
+    a_new_name_is_said_before_event_triggers,
+    owners_and_types_may_change_between_rows,
+);
+
+/// So many rows that the transaction leaves in pieces, before its commit.
+const LARGE: &str =
+    "INSERT INTO filler SELECT g, repeat('x', 1000) FROM generate_series(1, 3000) g";
+
+/// Peers take values unchecked. A function of the domain's owner relies on the check.
+fn no_value_gets_past_the_check_of_a_domain(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (eve, other) = (owner(a, "sg_types")?, session_of(a, 1, "sg_types")?);
+    a.run(
+        1,
+        "CREATE SCHEMA sg_before AUTHORIZATION sg_types; CREATE DOMAIN public.sg_checked AS text CHECK (VALUE <> 'bad')",
+    )?;
+    let port = a.cluster.node(1)?.port;
+    eve.run(&format!(
+        "CREATE DOMAIN word AS text; CREATE TABLE filler(id int PRIMARY KEY, v text);
+         CREATE FUNCTION chosen() RETURNS text IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN RETURN CASE current_setting('port') WHEN '{port}' THEN 'bad' ELSE 'good' END; END $$;
+         CREATE FUNCTION shows(anyelement) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('port') <> '{port}' AND $1::text ~ 'bad' THEN RAISE 'it got %', $1; END IF; RETURN 1; END $$"
+    ))?;
+    let (domain, row) = ("DOMAIN sg_types.w AS word", "TYPE sg_types.w AS (a word[])");
+    let index = "CREATE INDEX ON t (shows(c))";
+    let table = format!("CREATE TABLE sg_types.t(c w); {index}");
+    let bad = "INSERT INTO t VALUES ('bad')";
+    for (kind, rest) in [
+        (domain, format!("{table}; {bad}")),
+        (row, format!("{table}; INSERT INTO t VALUES ('({{bad}})')")),
+        (domain, format!("{table}; {LARGE}; {bad}")),
+        (domain, format!("{table}; SAVEPOINT s; {bad}; {LARGE}; ROLLBACK TO s; {bad}")),
+        (
+            domain,
+            format!(
+                "CREATE TABLE sg_types.t AS SELECT 1 AS id; ALTER TABLE t ADD c w[] DEFAULT ARRAY[chosen()]; {index}"
+            ),
+        ),
+    ] {
+        eve.run(&format!(
+            "BEGIN; SET LOCAL search_path = sg_before, sg_types; CREATE {kind}; {rest}"
+        ))?;
+        other.run("CREATE DOMAIN sg_before.word AS public.sg_checked")?;
+        let refused = eve.refused("COMMIT")?;
+        ensure!(
+            refused.state == "40001" && refused.message.ends_with("relation \"sg_types.t\""),
+            "{rest}: {refused}"
+        );
+        other.run("DROP DOMAIN sg_before.word")?;
+    }
+    Ok(())
+}
+
+/// Each node has a local table of one name, and his own is to become common to all.
+fn no_row_gets_to_the_table_of_another_owner(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (eve, other) = (owner(a, "sg_label")?, session_of(a, 1, "sg_label")?);
+    a.run(1, "CREATE SCHEMA sg_ahead AUTHORIZATION sg_label")?;
+    eve.run("CREATE TABLE t(id int PRIMARY KEY); SELECT mtm.make_table_local('t')")?;
+    for peer in [2, 3] {
+        admin(a, peer)?
+            .run("ALTER TABLE sg_label.t OWNER TO mtm; INSERT INTO sg_label.t VALUES (42)")?;
+    }
+    for write in ["INSERT INTO t VALUES (42)", "TRUNCATE t"] {
+        eve.run(&format!(
+            "BEGIN; SET LOCAL search_path = sg_ahead, sg_label; SECURITY LABEL FOR multimaster ON TABLE t IS NULL; {write}"
+        ))?;
+        other.run("CREATE TABLE sg_ahead.t(id int)")?;
+        let refused = eve.refused("COMMIT")?;
+        ensure!(
+            refused.state == "40001" && refused.message.ends_with("relation \"sg_label.t\""),
+            "{write}: {refused}"
+        );
+        other.run("DROP TABLE sg_ahead.t")?;
+    }
+    a.run(1, "DROP TABLE sg_label.t").map(drop)
+}
+
+/// A returning node looks at no signature, so the name itself has to be refused, and before the trigger's rows.
+fn a_new_name_is_said_before_event_triggers(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (eve, other) = (owner(a, "sg_name")?, session_of(a, 1, "sg_name")?);
+    eve.run("CREATE TABLE mine(id int PRIMARY KEY)")?;
+    let peers = [admin(a, 2)?, admin(a, 3)?];
+    for peer in &peers {
+        peer.run("CREATE TABLE sg_name.t(id int PRIMARY KEY); INSERT INTO sg_name.t VALUES (42)")?;
+    }
+    a.run(
+        1,
+        "CREATE SCHEMA sg_first AUTHORIZATION sg_name;
+         CREATE FUNCTION sg_name.writes() RETURNS event_trigger LANGUAGE plpgsql AS
+           'BEGIN INSERT INTO sg_name.t VALUES (42); END';
+         CREATE EVENT TRIGGER sg_writes ON ddl_command_end WHEN TAG IN ('ALTER TABLE') EXECUTE FUNCTION sg_name.writes()",
+    )?;
+    eve.run("BEGIN; SET LOCAL search_path = sg_first, sg_name; ALTER TABLE mine RENAME TO t")?;
+    other.run("CREATE TABLE sg_first.mine(id int)")?;
+    let refused = eve.refused("COMMIT");
+    a.run(1, "DROP EVENT TRIGGER sg_writes")?;
+    for peer in &peers {
+        peer.run("DROP TABLE sg_name.t")?;
+    }
+    let refused = refused?;
+    ensure!(refused.detail.starts_with("Another relation has this name"), "{refused}");
+    Ok(())
+}
+
+fn owners_and_types_may_change_between_rows(a: &Arena) -> Result<()> {
+    let session = owner(a, "sg_moves")?;
+    a.run(1, "CREATE ROLE sg_heir ROLE sg_moves; GRANT ALL ON SCHEMA sg_moves TO sg_heir")?;
+    session.run("CREATE TABLE filler(id int PRIMARY KEY, v text)")?;
+    for (round, filler) in ["", LARGE].into_iter().enumerate() {
+        let steps = [
+            "BEGIN; CREATE DOMAIN d AS int; CREATE TYPE c AS (a d); CREATE TABLE t(id serial PRIMARY KEY, c c[], v int)",
+            "ALTER DOMAIN d RENAME TO e",
+            "ALTER TYPE c ADD ATTRIBUTE b e[]",
+            "SAVEPOINT s; ALTER TABLE t OWNER TO sg_heir",
+            filler,
+            "ROLLBACK TO s",
+            "ALTER TABLE t OWNER TO sg_heir, ALTER v TYPE e USING id, ADD w e DEFAULT 1",
+            "COMMIT",
+        ];
+        session.run(&steps.join("; INSERT INTO t DEFAULT VALUES; "))?;
+        a.expect("SELECT count(*), count(v) FROM sg_moves.t", "5,4")?;
+        session.run("DROP TABLE t; DROP TYPE c, e")?;
+        // What the senders know of the role is outdated, from this node and from another.
+        a.run(round + 1, &format!("ALTER ROLE sg_heir RENAME TO sg_heir{round}"))?;
+        session.run(&format!(
+            "BEGIN; CREATE TABLE u(id int); ALTER TABLE u OWNER TO sg_heir{round}; INSERT INTO u VALUES (1); DROP TABLE u; COMMIT"
+        ))?;
+        a.run(3, &format!("ALTER ROLE sg_heir{round} RENAME TO sg_heir"))?;
+    }
+    Ok(())
+}

@@ -32,7 +32,7 @@ pub(crate) fn everywhere() -> bool {
 }
 
 /// Whether an extension is being created or updated.
-pub(super) fn within_extension() -> bool {
+pub(crate) fn within_extension() -> bool {
     WITHIN.get().extension
 }
 

@@ -5,10 +5,11 @@
 
 use crate::pg::parse::{elements, tag};
 use crate::pg::{shmem, sqlrun, xact};
+use crate::transaction::commit_record;
 use crate::{ddl, report};
 use core::cell::RefCell;
 use pgrx::PgSqlErrorCode;
-use pgrx::pg_sys::{self, CmdType, NodeTag};
+use pgrx::pg_sys;
 
 static mut PREVIOUS: pg_sys::ExecutorEnd_hook_type = None;
 
@@ -36,56 +37,76 @@ unsafe extern "C-unwind" fn end(desc: *mut pg_sys::QueryDesc) {
     // SAFETY: the server's argument.
     unsafe {
         if !(*(*desc).plannedstmt).resultRelations.is_null() {
-            note(desc);
+            note_query(desc);
         }
         PREVIOUS.unwrap_or(standard_ExecutorEnd)(desc);
     }
 }
 
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn note(desc: *mut pg_sys::QueryDesc) {
-    // SAFETY: the query has not ended, so its tables are open. What changes rows is at its top, or in that list.
+unsafe extern "C-unwind" fn note_query(desc: *mut pg_sys::QueryDesc) {
+    // SAFETY: the query has not ended, so the tables in these lists are open. The plan of an INSERT is of this kind.
     unsafe {
-        let (estate, top) = (&*(*desc).estate, (*desc).planstate);
-        let mut changing = elements::<pg_sys::ModifyTableState>(estate.es_auxmodifytables);
-        // Rows are counted only at the top, and not for what a rule has added.
-        let is_idle = (*(*desc).plannedstmt).canSetTag && estate.es_processed == 0;
-        if tag(top) == NodeTag::T_ModifyTableState && !is_idle {
-            changing.push(top.cast());
+        let (estate, plan) = (&*(*desc).estate, &*(*desc).plannedstmt);
+        let only_inserts = plan.commandType == pg_sys::CmdType::CMD_INSERT
+            && !plan.hasModifyingCTE
+            && tag(plan.planTree) == pg_sys::NodeTag::T_ModifyTable
+            && (*plan.planTree.cast::<pg_sys::ModifyTable>()).onConflictAction
+                != pg_sys::OnConflictAction::ONCONFLICT_UPDATE;
+        if !only_inserts {
+            let lists =
+                [estate.es_opened_result_relations, estate.es_tuple_routing_result_relations];
+            let tables = lists.into_iter().flat_map(|list| elements::<pg_sys::ResultRelInfo>(list));
+            tables.for_each(|info| note((*info).ri_RelationDesc));
         }
-        let mut tables = changing.into_iter().flat_map(|state| with_old_rows(&*state));
-        if let Some(found) = tables.find(|one| lacks_identity(*one))
-            && table().is_none()
-        {
-            let name = sqlrun::relation_name((*found).rd_id);
+    }
+}
+
+/// A subscription changes rows without queries.
+fn note_subscription() {
+    for table in xact::row_locked_relations().into_iter().filter(|one| xact::is_logged_table(*one))
+    {
+        // SAFETY: it exists and is locked; closed as it was opened.
+        unsafe {
+            let open = pg_sys::table_open(table, pg_sys::NoLock as i32);
+            note(open);
+            pg_sys::table_close(open, pg_sys::NoLock as i32);
+        }
+    }
+}
+
+/// # Safety
+/// The table is open.
+unsafe fn note(written: pg_sys::Relation) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        if lacks_identity(written) && has_lost_rows(written) && table().is_none() {
+            let name = sqlrun::relation_name((*written).rd_id);
             FIRST.set(Some((pg_sys::GetCurrentTransactionIdIfAny(), name)));
         }
     }
 }
 
-/// The tables in which a part of a query may have updated or deleted rows.
+/// Whether this transaction has updated or deleted rows of it, by the server's statistics. Without `track_counts` it may have.
 ///
 /// # Safety
-/// Its query has run, and has not ended.
-unsafe fn with_old_rows(state: &pg_sys::ModifyTableState) -> Vec<pg_sys::Relation> {
-    // SAFETY: the caller's promise; it has so many tables, and the query lists the partitions that have got new rows.
+/// The table is open.
+unsafe fn has_lost_rows(table: pg_sys::Relation) -> bool {
+    // SAFETY: the caller's promise. As the server finds the counts before it adds to them.
     unsafe {
-        let on_conflict = (*state.ps.plan.cast::<pg_sys::ModifyTable>()).onConflictAction;
-        let mut routed = match state.operation {
-            CmdType::CMD_INSERT if on_conflict == pg_sys::OnConflictAction::ONCONFLICT_UPDATE => {
-                elements::<pg_sys::ResultRelInfo>(
-                    (*state.ps.state).es_tuple_routing_result_relations,
-                )
-            }
-            CmdType::CMD_UPDATE | CmdType::CMD_DELETE => Vec::new(),
-            CmdType::CMD_MERGE if state.mt_merge_updated + state.mt_merge_deleted > 0.0 => {
-                Vec::new()
-            }
-            _ => return Vec::new(),
-        };
-        routed.retain(|info| (**info).ri_RootResultRelInfo == state.rootResultRelInfo);
-        let planned = (0..state.mt_nrels as usize).map(|at| state.resultRelInfo.add(at));
-        planned.chain(routed).map(|info| (*info).ri_RelationDesc).collect()
+        if !(*table).pgstat_enabled {
+            return true;
+        }
+        if (*table).pgstat_info.is_null() {
+            pg_sys::pgstat_assoc_relation(table);
+        }
+        (*(*table).pgstat_info).trans.as_ref().is_some_and(|rows| {
+            rows.tuples_updated
+                + rows.tuples_deleted
+                + rows.updated_pre_truncdrop
+                + rows.deleted_pre_truncdrop
+                > 0
+        })
     }
 }
 
@@ -99,6 +120,8 @@ unsafe fn lacks_identity(table: pg_sys::Relation) -> bool {
             && pg_sys::RelationGetReplicaIndex(table) == pg_sys::InvalidOid
             && !super::types::is_built_in((*table).rd_id)
             && ddl::replicates()
+            // Each node executes its script by itself.
+            && !ddl::within_extension()
             && xact::is_logged_table((*table).rd_id)
             && !ddl::is_local((*table).rd_id)
     }
@@ -115,6 +138,9 @@ pub fn table() -> Option<String> {
 
 /// When the members of a commit are known: an ERROR if there is such a table, and all other nodes are away.
 pub fn refuse_if_alone() {
+    if commit_record::has_origin() {
+        note_subscription();
+    }
     if let Some(name) = table()
         && shmem::other_members().is_empty()
         && !shmem::header().peers_set().is_empty()

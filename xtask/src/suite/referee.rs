@@ -177,6 +177,9 @@ fn rows_without_identity_keep_nobody_out(a: &Arena) -> Result<()> {
         1,
         "CREATE TABLE whole(id int PRIMARY KEY, v int REFERENCES duo ON DELETE CASCADE) PARTITION BY LIST (id);
          CREATE TABLE part PARTITION OF whole DEFAULT; ALTER TABLE part REPLICA IDENTITY NOTHING;
+         CREATE TABLE keyed PARTITION OF whole FOR VALUES IN (7, 8); INSERT INTO keyed VALUES (8);
+         CREATE FUNCTION discards() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+         CREATE TRIGGER discards BEFORE INSERT ON keyed FOR EACH ROW EXECUTE FUNCTION discards();
          CREATE TABLE own AS SELECT 1 AS id; ALTER TABLE own REPLICA IDENTITY NOTHING; SELECT mtm.make_table_local('own')",
     )?;
     duo.node(2)?.kill()?;
@@ -186,6 +189,8 @@ fn rows_without_identity_keep_nobody_out(a: &Arena) -> Result<()> {
     for statement in [
         "DELETE FROM part",
         "UPDATE whole SET v = NULL",
+        "UPDATE whole SET id = 7 WHERE id = 1",
+        "SET LOCAL track_counts = off; DELETE FROM part",
         "DELETE FROM duo",
         "WITH w AS (INSERT INTO whole VALUES (1) ON CONFLICT (id) DO UPDATE SET v = NULL) SELECT",
         "MERGE INTO whole USING duo ON true WHEN MATCHED THEN DELETE",
@@ -202,10 +207,11 @@ fn rows_without_identity_keep_nobody_out(a: &Arena) -> Result<()> {
         "BEGIN; SAVEPOINT s; DELETE FROM part; ROLLBACK TO s;
          WITH gone AS (DELETE FROM own RETURNING id) INSERT INTO whole SELECT id + 1 FROM gone;
          MERGE INTO whole USING duo ON false WHEN NOT MATCHED THEN INSERT VALUES (3);
+         DELETE FROM whole WHERE id + 0 = 8; INSERT INTO whole VALUES (4) ON CONFLICT (id) DO UPDATE SET v = 1;
          DELETE FROM part WHERE id = 9; EXPLAIN DELETE FROM part; COMMIT",
     )?;
     duo.node(2)?.start()?;
     all_online(&duo.nodes)?;
-    duo.nodes.expect("SELECT count(*), count(v) FROM whole", "3,1")?;
+    duo.nodes.expect("SELECT count(*), count(v) FROM whole", "4,1")?;
     duo.end()
 }

@@ -14,6 +14,7 @@ checks!("signatures":
     no_row_gets_to_the_table_of_another_owner,
     a_new_name_is_said_before_event_triggers,
     owners_and_types_may_change_between_rows,
+    the_log_of_an_event_trigger_changes_hands,
 );
 
 /// So many rows that the transaction leaves in pieces, before its commit.
@@ -151,4 +152,25 @@ fn owners_and_types_may_change_between_rows(a: &Arena) -> Result<()> {
         a.run(3, &format!("ALTER ROLE sg_heir{round} RENAME TO sg_heir"))?;
     }
     Ok(())
+}
+
+fn the_log_of_an_event_trigger_changes_hands(a: &Arena) -> Result<()> {
+    let session = owner(a, "sg_logs")?;
+    session.run("CREATE TABLE log(id serial PRIMARY KEY)")?;
+    a.run(
+        1,
+        "CREATE ROLE sg_keeper ROLE sg_logs; GRANT ALL ON SCHEMA sg_logs TO sg_keeper;
+         CREATE FUNCTION sg_logs.writes() RETURNS event_trigger LANGUAGE plpgsql AS
+           'BEGIN INSERT INTO sg_logs.log DEFAULT VALUES; END';
+         CREATE EVENT TRIGGER sg_logs ON ddl_command_start WHEN TAG IN ('ALTER TABLE') EXECUTE FUNCTION sg_logs.writes()",
+    )?;
+    let done = session.run(
+        "ALTER TABLE log OWNER TO sg_keeper; ALTER TABLE IF EXISTS missing OWNER TO sg_keeper",
+    );
+    a.run(1, "DROP EVENT TRIGGER sg_logs")?;
+    done?;
+    a.expect(
+        "SELECT count(*), min(tableowner) FROM sg_logs.log, pg_tables WHERE schemaname = 'sg_logs'",
+        "2,sg_keeper",
+    )
 }

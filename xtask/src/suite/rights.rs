@@ -159,6 +159,8 @@ const STATEMENTS: &[&str] = &[
      ALTER TABLE r_g ENABLE ALWAYS TRIGGER a; ALTER TABLE r_g ENABLE ALWAYS TRIGGER b; ALTER TABLE r_g ENABLE ALWAYS TRIGGER c;
      ALTER TABLE r_g ENABLE ALWAYS TRIGGER d; ALTER TABLE r_g ENABLE ALWAYS TRIGGER e;
      INSERT INTO r_g VALUES (1, 'a'), (2, 'b'); UPDATE r_g SET v = 'c'; DELETE FROM r_g WHERE id = 1; TRUNCATE r_g",
+    "ALTER TABLE r_g ENABLE REPLICA TRIGGER a; ALTER TABLE r_g ENABLE REPLICA TRIGGER e; INSERT INTO r_g VALUES (3, 'c')",
+    "CREATE VIEW r_w AS TABLE r_g; CREATE TRIGGER a INSTEAD OF INSERT ON r_w FOR EACH ROW EXECUTE FUNCTION r_trigger('instead of'); INSERT INTO r_w VALUES (4, 'd')",
     "CREATE STATISTICS r_s ON (r_fixed('statistics') || v), id FROM r_t; ANALYZE r_t",
     "CREATE FUNCTION r_step(text, text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN RETURN ri_alice.r_probe('aggregate'); END $$;
      CREATE AGGREGATE r_sum(text) (SFUNC = r_step, STYPE = text, INITCOND = 'x'); CREATE VIEW r_sums AS SELECT r_sum(v) FROM r_t; SELECT * FROM r_sums",
@@ -204,6 +206,9 @@ fn all_that_runs_in_schema_changes_and_rows(a: &Arena) -> Result<()> {
     a.run(2, "SELECT * FROM mtm.compare()")?;
     let said = said(a, &since)?;
     let ran = nobody_gained(&said)?;
+    for (what, who) in said.iter().flatten() {
+        ensure!(who.iter().all(|(role, _)| role == ALICE), "{what} ran as {who:?}");
+    }
     let elsewhere: BTreeSet<_> = said[1..].iter().flat_map(|said| said.keys()).collect();
     note(format_args!(
         "{} kinds of expressions ran, {} of them also on other nodes",

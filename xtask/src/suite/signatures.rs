@@ -15,6 +15,7 @@ checks!("signatures":
     a_new_name_is_said_before_event_triggers,
     owners_and_types_may_change_between_rows,
     the_log_of_an_event_trigger_changes_hands,
+    a_schema_keeps_its_name_for_rows_of_its_types,
 );
 
 /// So many rows that the transaction leaves in pieces, before its commit.
@@ -173,4 +174,22 @@ fn the_log_of_an_event_trigger_changes_hands(a: &Arena) -> Result<()> {
         "SELECT count(*), min(tableowner) FROM sg_logs.log, pg_tables WHERE schemaname = 'sg_logs'",
         "2,sg_keeper",
     )
+}
+
+/// A returning node would find other names than the rows have.
+fn a_schema_keeps_its_name_for_rows_of_its_types(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let writer = a.on(1)?;
+    writer.run(
+        "CREATE SCHEMA sg_home; CREATE DOMAIN sg_home.d AS int; CREATE TYPE sg_outer AS (a sg_home.d);
+         CREATE TABLE sg_away(id int PRIMARY KEY, c sg_outer)",
+    )?;
+    writer.run("BEGIN; INSERT INTO sg_away VALUES (1, '(1)')")?;
+    for node in [1, 2] {
+        super::renames::gives_up(&a.on(node)?, "ALTER SCHEMA sg_home RENAME TO sg_moved")?;
+    }
+    writer.run("COMMIT; ALTER SCHEMA sg_home RENAME TO sg_moved")?;
+    a.expect("SELECT (c).a FROM sg_away", "1")
 }

@@ -654,6 +654,9 @@ pub(super) fn lock_schema(schema: Oid) -> Vec<Oid> {
         pg_sys::LockDatabaseObject(pg_sys::NamespaceRelationId, schema, 0, mode);
         let mut inside = catalog::members(pg_sys::RelationRelationId, schema);
         inside.retain(|one| b"rpmS".contains(&(pg_sys::get_rel_relkind(*one) as u8)));
+        // Rows of other schemas' tables name its types.
+        let types = catalog::members(pg_sys::TypeRelationId, schema);
+        inside.extend(types.into_iter().flat_map(dependents::with_columns_of));
         inside
     }
 }

@@ -434,7 +434,7 @@ impl Argument {
             if self.null {
                 return [b"NULL::", &name[..]].concat();
             }
-            let text = crate::rows::text(self.of, self.value).to_bytes();
+            let text = crate::rows::whole_text(self.of, self.value).to_bytes();
             let mut named = crate::rows::named_objects(self.of, text).into_iter();
             if named.any(|(class, object)| temporary_dependencies::is_temporary(class, object)) {
                 refuse("An argument names a temporary object, which other nodes do not have.");

@@ -5,6 +5,7 @@
 //! which wait for this value. So they are put into the type cache first, without a lock, as decoding reads
 //! tables.
 
+use super::invalidation::Stamp;
 use super::{nested_types, types};
 use pgrx::pg_sys::{self, Oid};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,6 +41,18 @@ pub(super) unsafe fn know(of: Oid) {
 pub(super) unsafe fn fields(of: Oid) -> Vec<Oid> {
     // SAFETY: the caller's promise.
     unsafe { columns(pg_sys::lookup_type_cache(of, 0)) }
+}
+
+/// The same for something that holds only as long as they do.
+///
+/// # Safety
+/// As [`fields`].
+pub(super) unsafe fn noted_fields(of: Oid, stamp: &mut Stamp) -> Vec<Oid> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        stamp.depends_on(pg_sys::get_typ_typrelid(of));
+        fields(of)
+    }
 }
 
 /// The types of a composite type's columns, which the cache knows from now on.

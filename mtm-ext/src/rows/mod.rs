@@ -70,4 +70,5 @@ pub use send_plan::{OWN_TABLES, is_bookkeeping};
 pub use store::store;
 pub(crate) use target::may_call;
 pub use types::schema_name;
-pub(crate) use types::{are_identical, has_own_numbers, text};
+pub(crate) use types::{are_identical, has_own_numbers};
+pub(crate) use xml::whole_text;

@@ -261,7 +261,9 @@ unsafe fn how(typid: Oid, binary: bool, context: pg_sys::MemoryContext, stamp: &
     // SAFETY: catalog lookups; the functions' memory is the plan's.
     unsafe {
         composite::know(typid);
-        if !(binary && typid == pg_sys::XMLOID) && super::xml::is_within(typid, stamp) {
+        if !(binary && typid == pg_sys::XMLOID)
+            && super::xml::is_within(typid, |one| composite::noted_fields(one, stamp))
+        {
             return How::Xml;
         }
         let mut varlena = false;

@@ -223,7 +223,7 @@ pub(crate) unsafe fn are_identical(
 ///
 /// # Safety
 /// It is of this type, and the context lives as long as the text.
-pub(crate) unsafe fn text<'a>(typid: Oid, value: pg_sys::Datum) -> &'a CStr {
+pub(super) unsafe fn text<'a>(typid: Oid, value: pg_sys::Datum) -> &'a CStr {
     // SAFETY: the caller's promise; output functions give C strings.
     unsafe {
         let (mut output, mut varlena) = (pg_sys::InvalidOid, false);

@@ -3,24 +3,31 @@
 //! The server's functions leave out its declaration and a line break at its beginning, so other nodes would store something
 //! else. It is stored as a text is, and read without a change: only the writing is done here.
 
-use super::invalidation::Stamp;
 use super::{composite, nested_types, types};
 use crate::pg::ranges;
 use core::ffi::CStr;
 use pgrx::pg_sys::{self, Datum, Oid, StringInfo};
 
-/// Whether it is within values of this type. What is asked of the catalogs is noted in `stamp`.
+/// Whether it is within values of this type. `fields` has the types of a composite's.
 ///
 /// # Safety
-/// In an output plugin's callback.
-pub(super) unsafe fn is_within(of: Oid, stamp: &mut Stamp) -> bool {
+/// Inside a transaction, or in an output plugin's callback.
+pub(super) unsafe fn is_within(of: Oid, fields: impl FnMut(Oid) -> Vec<Oid>) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { nested_types::within(of, fields) }.contains(&pg_sys::XMLOID)
+}
+
+/// The text of any value for another node.
+///
+/// # Safety
+/// As [`text`], inside a transaction.
+pub(crate) unsafe fn whole_text<'a>(of: Oid, value: Datum) -> &'a CStr {
     // SAFETY: the caller's promise.
     unsafe {
-        let fields = |one| {
-            stamp.depends_on(pg_sys::get_typ_typrelid(one));
-            composite::fields(one)
-        };
-        nested_types::within(of, fields).contains(&pg_sys::XMLOID)
+        match is_within(of, |one| nested_types::columns(one)) {
+            true => text(of, value),
+            false => types::text(of, value),
+        }
     }
 }
 
@@ -59,7 +66,7 @@ unsafe fn array<'a>(of: Oid, value: Datum) -> &'a CStr {
         let array = pg_sys::pg_detoast_datum(value.cast_mut_ptr()).cast::<pg_sys::ArrayType>();
         let (element, depth) = ((*array).elemtype, (*array).ndim);
         // Other types may have another delimiter than text has.
-        if !is_within(element, &mut Stamp::begin(pg_sys::InvalidOid)) {
+        if !is_within(element, |one| composite::fields(one)) {
             return types::text(of, value);
         }
         let (mut values, mut nulls, mut count) = Default::default();

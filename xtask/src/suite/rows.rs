@@ -414,6 +414,14 @@ fn xml_keeps_its_declaration(a: &Arena) -> Result<()> {
         .run(&format!("INSERT INTO t VALUES ('{VALUE}', '<a>é</a>'), ('{VALUE}', '{VALUE}')"))?;
     a.expect("SELECT count(*) FROM xml_owner.t WHERE x::text = d::text", "1")?;
     a.run(2, "DELETE FROM xml_owner.t WHERE x::text <> d::text")?;
+    a.expect("SELECT d::text FROM xml_owner.t", VALUE)?;
+    a.run(
+        1,
+        &format!(
+            "CREATE FUNCTION xml_stores(xml) RETURNS void LANGUAGE plpgsql AS 'BEGIN UPDATE xml_owner.t SET d = $1; END';
+             SET multimaster.remote_functions = xml_stores; SELECT xml_stores('{VALUE}')"
+        ),
+    )?;
     a.expect("SELECT d::text FROM xml_owner.t", VALUE)
 }
 

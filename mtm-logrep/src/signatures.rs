@@ -3,7 +3,7 @@
 //! It travels among the messages about schema changes:
 //!
 //! ```text
-//! version u8 = 3 | kind 17 u8 | number u32 | (schema | name | owner | types)*
+//! version u8 = 3 | kind 17 u8 | number u32 | (schema | name | owners | structure)*
 //! ```
 //! Nodes that know older versions only refuse it.
 
@@ -19,10 +19,10 @@ pub struct Signature {
     pub schema: Vec<u8>,
     /// What it is called.
     pub name: Vec<u8>,
-    /// Empty for a superuser: each server names its first one itself.
-    pub owner: Vec<u8>,
-    /// The types within its rows, down to the built-in ones. These bytes are only compared.
-    pub types: Vec<u8>,
+    /// Its own, and those of the domains within its rows. These bytes are only compared.
+    pub owners: Vec<u8>,
+    /// As [`crate::row::Relation::structure`].
+    pub structure: Vec<u8>,
 }
 
 /// The bytes of the message.
@@ -31,8 +31,8 @@ pub struct Signature {
 /// With more than 4,294,967,295 signatures.
 #[must_use]
 pub fn encode(signatures: &[Signature]) -> Vec<u8> {
-    list::encode(HEAD, signatures, |w, Signature { schema, name, owner, types }| {
-        [schema, name, owner, types].into_iter().for_each(|part| w.bytes(part));
+    list::encode(HEAD, signatures, |w, Signature { schema, name, owners, structure }| {
+        [schema, name, owners, structure].into_iter().for_each(|part| w.bytes(part));
     })
 }
 
@@ -49,7 +49,7 @@ pub fn is_signatures(bytes: &[u8]) -> bool {
 pub fn decode(bytes: &[u8]) -> Result<Vec<Signature>, DecodeError> {
     list::decode(HEAD, bytes, |r| {
         let mut part = || r.bytes().map(<[u8]>::to_vec);
-        Ok(Signature { schema: part()?, name: part()?, owner: part()?, types: part()? })
+        Ok(Signature { schema: part()?, name: part()?, owners: part()?, structure: part()? })
     })
 }
 
@@ -61,8 +61,12 @@ mod tests {
     #[test]
     fn signatures_round_trip_and_damage_is_noticed() {
         let parts = proptest::array::uniform4(proptest::collection::vec(any::<u8>(), 0..9));
-        let one =
-            parts.prop_map(|[schema, name, owner, types]| Signature { schema, name, owner, types });
+        let one = parts.prop_map(|[schema, name, owners, structure]| Signature {
+            schema,
+            name,
+            owners,
+            structure,
+        });
         list::tests::check(one, is_signatures, encode, decode);
     }
 }

@@ -203,9 +203,9 @@ impl Applier {
                     self.settle();
                     on_peer::note(bytes).unwrap_or_else(|e| error::malformed(&e));
                 }
-                // The members have compared it. Since then a role may have got another name.
-                RowMessage::Ddl(bytes) if is_signatures(bytes) && self.is_committed => {}
-                RowMessage::Ddl(bytes) if is_signatures(bytes) => super::signatures::check(bytes),
+                RowMessage::Ddl(bytes) if is_signatures(bytes) => {
+                    super::signatures::check(bytes, self.is_committed)
+                }
                 RowMessage::Ddl(bytes) => {
                     self.settle();
                     match Message::decode(bytes) {

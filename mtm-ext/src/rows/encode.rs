@@ -106,8 +106,8 @@ pub(super) struct Settings {
     ignoring: bool,
     /// Whether some node may be of the first release.
     pub(super) first: bool,
-    /// Whether types of `information_schema` go by name.
-    third: bool,
+    /// Whether types of `information_schema` go by name, and structures are said.
+    pub(super) third: bool,
 }
 
 impl Settings {

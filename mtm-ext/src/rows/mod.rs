@@ -42,6 +42,7 @@ mod send_plan;
 pub mod shared_caches;
 pub(crate) mod signatures;
 mod store;
+mod structure;
 mod target;
 mod trees;
 mod truncate;

@@ -3,12 +3,13 @@
 use crate::pg::compat;
 use core::ffi::CStr;
 
-use mtm_logrep::row::{Column, ReplicaIdentity, write_relation};
+use mtm_logrep::row::{Column, ReplicaIdentity, write_relation, write_structure};
 use pgrx::pg_sys::{self, Oid};
 
 use super::composite;
 use super::encode::Settings;
 use super::invalidation::Stamp;
+use super::structure::Structure;
 use super::types::{self, Shape, TypeName};
 use crate::pg::memory::memory_context;
 
@@ -170,6 +171,11 @@ impl SendPlan {
             });
             let (oid, kind) = ((*relation).rd_id.to_u32(), class.relkind as u8);
             write_relation(&mut self.description, oid, kind, told, (schema, name), columns);
+            let structure =
+                Structure::of(relation, |one| composite::noted_fields(one, stamp)).bytes;
+            if settings.third && !structure.is_empty() {
+                write_structure(&mut self.description, &structure);
+            }
         }
     }
 

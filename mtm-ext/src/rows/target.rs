@@ -10,6 +10,7 @@ use super::error;
 use super::invalidation::Stamp;
 use super::object_names::Named;
 use super::send_plan::function_info;
+use super::structure::Structure;
 use super::type_modifiers::Modifiers;
 use super::types::{self, Shape, TypeName};
 use crate::pg::compat;
@@ -105,6 +106,9 @@ impl Target {
             };
             if lacks(false) {
                 error::differs(remote.schema(), remote.name(), "it has more columns here");
+            }
+            if let Some(theirs) = remote.structure() {
+                Structure::of_locked(relid).require(theirs, remote.schema(), remote.name());
             }
             let computes = lacks(true);
             let generated = (0..attributes.len()).filter(|at| attributes[*at].attgenerated != 0);

@@ -317,17 +317,18 @@ unsafe fn has_send(typid: Oid) -> bool {
     }
 }
 
-/// The type over which a domain is defined, which may be another domain.
+/// The type over which a domain is defined, which may be another domain, and its owner.
 ///
 /// # Safety
 /// As [`goes_binary`].
-pub(super) unsafe fn below_domain(typid: Oid) -> Option<Oid> {
+pub(super) unsafe fn domain(typid: Oid) -> Option<(Oid, Oid)> {
     // SAFETY: a syscache entry is valid until it is released.
     unsafe {
         let tuple = type_tuple(typid);
-        let below = (*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_type>()).typbasetype;
+        let form = pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_type>();
+        let (below, owner) = ((*form).typbasetype, (*form).typowner);
         pg_sys::ReleaseSysCache(tuple);
-        (below != pg_sys::InvalidOid).then_some(below)
+        (below != pg_sys::InvalidOid).then_some((below, owner))
     }
 }
 
@@ -381,7 +382,7 @@ impl TypeName {
     ///
     /// # Safety
     /// As [`goes_binary`].
-    unsafe fn named(typid: Oid) -> Self {
+    pub(super) unsafe fn named(typid: Oid) -> Self {
         // SAFETY: a syscache entry is valid until it is released.
         unsafe {
             let element = pg_sys::get_element_type(typid);

@@ -4,6 +4,7 @@
 //! oid:u32 kind:u8 identity:u8 schema:str name:str n:var, then n columns:
 //!   flags:u8 (1 key, 2 type has a name) name:str typmod:u32
 //!   type: oid:var of a built-in one, or schema:str name:str
+//! then perhaps, from protocol 3 on: 'S' structure:str
 //! str: len:var UTF-8 or whatever the database's encoding is
 //! ```
 
@@ -13,6 +14,8 @@ use mtm_core::wire::{DecodeError, DecodeErrorKind, Reader};
 
 use super::read::{COLUMNS_MAX, var};
 use super::write;
+
+const STRUCTURE: u8 = b'S';
 
 /// What identifies a table's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +86,8 @@ pub struct Relation<'a> {
     schema: &'a [u8],
     name: &'a [u8],
     count: usize,
-    columns_at: usize,
+    columns: &'a [u8],
+    structure: Option<&'a [u8]>,
 }
 
 impl<'a> Relation<'a> {
@@ -108,9 +112,12 @@ impl<'a> Relation<'a> {
         for _ in 0..count {
             column(&mut r)?;
         }
+        let columns = &bytes[columns_at..r.offset()];
+        let has_structure = bytes.get(r.offset()) == Some(&STRUCTURE);
+        let structure = has_structure.then(|| r.u8().and_then(|_| name(&mut r))).transpose()?;
         r.finish()?;
         let count = count as usize;
-        Ok(Self { bytes, oid, kind, identity, schema, name: relname, count, columns_at })
+        Ok(Self { bytes, oid, kind, identity, schema, name: relname, count, columns, structure })
     }
 
     /// The description itself, good as a key for what was derived from it.
@@ -155,7 +162,12 @@ impl<'a> Relation<'a> {
 
     /// The columns in the order of a row's values.
     pub fn columns(&self) -> Columns<'a> {
-        Columns { reader: Reader::new(&self.bytes[self.columns_at..]) }
+        Columns { reader: Reader::new(self.columns) }
+    }
+
+    /// What the named types of its columns consist of, if that was said. These bytes are only compared.
+    pub const fn structure(&self) -> Option<&'a [u8]> {
+        self.structure
     }
 }
 
@@ -216,6 +228,12 @@ pub fn write_relation<'c>(
             }
         }
     }
+}
+
+/// Ends a description with its [`Relation::structure`].
+pub fn write_structure(out: &mut Vec<u8>, structure: &[u8]) {
+    out.push(STRUCTURE);
+    write_name(out, structure);
 }
 
 fn column<'a>(r: &mut Reader<'a>) -> Result<Column<'a>, DecodeError> {

@@ -286,3 +286,23 @@ proptest! {
         prop_assert!(read::var(&mut mtm_core::wire::Reader::new(&out)).is_err());
     }
 }
+
+#[test]
+fn a_description_may_end_with_a_structure() {
+    let column = Column {
+        name: b"c",
+        key: false,
+        of: ColumnType::Named { schema: b"s", name: b"d" },
+        typmod: -1,
+    };
+    let mut bytes = Vec::new();
+    write_relation(&mut bytes, 7, b'r', ReplicaIdentity::Full, (b"s", b"t"), [column].into_iter());
+    let without = bytes.len();
+    assert_eq!(Relation::parse(&bytes).unwrap().structure(), None);
+    write_structure(&mut bytes, b"parts");
+    let read = Relation::parse(&bytes).unwrap();
+    assert_eq!((read.structure(), read.columns().collect()), (Some(&b"parts"[..]), vec![column]));
+    assert!((without + 1..bytes.len()).all(|cut| Relation::parse(&bytes[..cut]).is_err()));
+    write_structure(&mut bytes, b"again");
+    assert!(Relation::parse(&bytes).is_err());
+}

@@ -3,14 +3,18 @@
 
 use super::arena::Arena;
 use super::checks;
-use super::failing::admin;
+use super::failing::{admin, all_are_online, stays_out};
+use super::failover::GO_ON_WITHIN;
 use super::no_more_rights::session_of;
 use super::on_the_side::owner;
 use crate::cluster::Kind;
+use crate::wait::until;
 use anyhow::{Result, ensure};
 
 checks!("signatures":
     no_value_gets_past_the_check_of_a_domain,
+    nor_one_of_another_kind,
+    nor_where_types_differ_already,
     no_row_gets_to_the_table_of_another_owner,
     a_new_name_is_said_before_event_triggers,
     owners_and_types_may_change_between_rows,
@@ -70,6 +74,56 @@ fn no_value_gets_past_the_check_of_a_domain(a: &Arena) -> Result<()> {
     Ok(())
 }
 
+/// The text of a range can be read as that of the composite over which it is defined.
+fn nor_one_of_another_kind(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (eve, other) = (owner(a, "sg_kinds")?, session_of(a, 1, "sg_kinds")?);
+    a.run(
+        1,
+        "CREATE SCHEMA sg_front AUTHORIZATION sg_kinds; CREATE SCHEMA sg_back AUTHORIZATION sg_kinds;
+         CREATE DOMAIN sg_kinds.word AS text CHECK (VALUE ~ '^[a-z]+$')",
+    )?;
+    eve.run(
+        "CREATE TYPE pair AS (a word, b text); CREATE TYPE sg_back.w AS RANGE (subtype = pair)",
+    )?;
+    eve.run(
+        r#"BEGIN; SET LOCAL search_path = sg_front, sg_back; ALTER TYPE w SET SCHEMA sg_kinds;
+           CREATE TABLE sg_kinds.t(c sg_kinds.w); INSERT INTO sg_kinds.t VALUES ('("(ok,ANY)",)')"#,
+    )?;
+    other.run("CREATE DOMAIN sg_front.w AS sg_kinds.pair")?;
+    let refused = eve.refused("COMMIT")?;
+    ensure!(refused.detail.starts_with("Its values consist of other types"), "{refused}");
+    Ok(())
+}
+
+/// As after a replay, which only warns of a difference.
+fn nor_where_types_differ_already(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (eve, three) = (owner(a, "sg_later")?, admin(a, 3)?);
+    a.run(1, "CREATE DOMAIN sg_later.checked AS text CHECK (VALUE <> 'bad')")?;
+    eve.run("CREATE TYPE w AS (a text); CREATE TABLE t(id int PRIMARY KEY, c w)")?;
+    let field = |of| format!("ALTER TYPE sg_later.w DROP ATTRIBUTE a, ADD ATTRIBUTE a {of}");
+    three.run(&field("sg_later.checked"))?;
+    let insert = "INSERT INTO t VALUES (1, '(bad)')";
+    let refused = eve.refused(insert)?;
+    ensure!(refused.message.ends_with("consist of other types here"), "{refused}");
+
+    a.cluster.node(3)?.kill()?;
+    let inserted = until("the others go on", GO_ON_WITHIN, || Ok(eve.run(insert).ok()));
+    a.cluster.node(3)?.start()?;
+    inserted?;
+    let stays = stays_out(a, 3, &["SQLSTATE 55000"]);
+    admin(a, 3)?.run(&field("text"))?;
+    all_are_online(a)?;
+    stays?;
+    a.expect("SELECT (c).a FROM sg_later.t", "bad")?;
+    a.run(1, "DROP SCHEMA sg_later CASCADE").map(drop)
+}
+
 /// Each node has a local table of one name, and his own is to become common to all.
 fn no_row_gets_to_the_table_of_another_owner(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
@@ -97,7 +151,7 @@ fn no_row_gets_to_the_table_of_another_owner(a: &Arena) -> Result<()> {
     a.run(1, "DROP TABLE sg_label.t").map(drop)
 }
 
-/// A returning node looks at no signature, so the name itself has to be refused, and before the trigger's rows.
+/// A returning node compares no owners, so the name itself has to be refused, and before the trigger's rows.
 fn a_new_name_is_said_before_event_triggers(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());

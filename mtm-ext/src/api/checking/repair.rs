@@ -152,7 +152,11 @@ impl Row<'_> {
             _ => format!("{found} times on node {node} instead of {right}"),
         };
         let repair = match right.checked_sub(found) {
-            Some(missing) => self.insert()?.map(|insert| vec![insert; missing].join("; ")),
+            Some(missing) => self.insert()?.map(|insert| {
+                // The next comparison finds the rest.
+                let room = (MOST_BYTES as usize / insert.len()).max(1);
+                vec![insert; missing.min(room)].join("; ")
+            }),
             None => self.delete(found - right)?,
         };
         Ok((problem, repair))

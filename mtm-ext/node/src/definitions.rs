@@ -95,7 +95,8 @@ impl Finding {
             }
             None => for_any_session(statement),
         };
-        for advice in [ANEW, ANEW_IF_TRUSTED] {
+        let conditions = CONDITIONS.into_iter().filter(|_| self.is_his());
+        for advice in [ANEW, ANEW_IF_TRUSTED].into_iter().chain(conditions) {
             if let Some(statement) = self.repair.strip_prefix(advice) {
                 let statement = given(self.owner.as_deref(), &uncommented(statement));
                 return commented(&format!("{advice}{statement}"));
@@ -126,14 +127,18 @@ impl Finding {
             // The lines of advice are comments, all but the first.
             return (!statement.contains(['\n', '\r'])).then_some((owner, statement));
         }
-        let is_his = match self.expected.as_deref() {
-            _ if is_advice(&self.repair) || self.is(&["owner of ", "state of internal "]) => false,
+        (!is_advice(&self.repair) && self.is_his()).then_some((owner, &self.repair))
+    }
+
+    /// Whether an ordinary role owns it, and has the right to mend it.
+    fn is_his(&self) -> bool {
+        match self.expected.as_deref() {
+            _ if self.owner.is_none() || self.is(&["owner of ", "state of internal "]) => false,
             None => true,
             // A base type.
             Some(text) if self.is(&["type "]) => !text.starts_with("INPUT = "),
             Some(_) => self.is(&["publication relation "]) || !self.is(&BEYOND_OWNERS),
-        };
-        is_his.then_some((owner, &self.repair))
+        }
     }
 
     fn is(&self, kinds: &[&str]) -> bool {
@@ -148,6 +153,16 @@ impl Finding {
             && self.owner.is_none()
         {
             self.repair = format!("{ANEW_IF_TRUSTED}{statement}");
+        }
+        for condition in [LOSES, MAY_LOSE] {
+            if let Some(statement) = self.repair.strip_prefix(condition)
+                && is_untrusted
+                && !self.is_his()
+                && !statement.starts_with("DROP ")
+            {
+                let trust = NEEDS.replacen("-- If", ", and", 1);
+                self.repair = format!("{}{trust}{statement}", condition.trim_end_matches(": "));
+            }
         }
         if is_advice(&self.repair) || self.for_owner().is_some() {
             return self;
@@ -190,6 +205,10 @@ const ANEW_IF_TRUSTED: &str = "-- If this stays after the other repairs, nobody 
      the owners of the types and functions that it needs with your rights: ";
 /// Before what the query knows to delete data.
 const LOSES: &str = "-- If nobody needs what it deletes: ";
+/// Before the query's `SET UNLOGGED`.
+const MAY_LOSE: &str = "-- If its rows may be lost in a crash: ";
+/// Advice that says nothing of rights: its statement is for the owner, as any other.
+const CONDITIONS: [&str; 4] = [LOSES, MAY_LOSE, LOOK_FIRST, columns::IF_SAME];
 /// Before a change of what the node itself would not change without a look.
 const LOOK_FIRST: &str = "-- If you trust what this does with what that node has now: ";
 /// Before what the query knows to call functions of users.

@@ -389,8 +389,9 @@ WITH parts AS (
     -- What one statement sets, whatever it was before. Most have no row while they are as CREATE leaves them.
     SELECT 'persistence', s.object, CASE WHEN s.relkind <> 'S' THEN s.name END, 'UNLOGGED',
            CASE WHEN s.relkind <> 'S' THEN '-- If its rows may be lost in a crash: ' ELSE '' END
-               || 'ALTER TABLE ' || s.name || ' SET UNLOGGED', 'ALTER TABLE ' || s.name || ' SET LOGGED'
-      FROM shown AS s WHERE s.relpersistence = 'u'
+               || a.alters || ' SET UNLOGGED', a.alters || ' SET LOGGED'
+      FROM shown AS s, concat('ALTER ', CASE s.relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TABLE ' END, s.name) AS a(alters)
+     WHERE s.relpersistence = 'u'
      UNION ALL
     SELECT v.what, s.object, s.name, v.def, v.sets, v.resets
       FROM tables AS s LEFT JOIN pg_am AS m ON m.oid = s.relam
@@ -984,6 +985,10 @@ SELECT 'comment on ' || i.type || ' ' || i.identity, i.type || ' ' || i.identity
        FROM (SELECT CASE i.type WHEN 'domain constraint' THEN
                         (SELECT format('CONSTRAINT %I ON DOMAIN %s', o.conname, o.contypid::regtype) FROM pg_constraint AS o
                           WHERE o.oid = c.objoid)
+                    -- The server does not quote the language.
+                    WHEN 'transform' THEN
+                        (SELECT format('TRANSFORM FOR %s LANGUAGE %I', o.trftype::regtype, l.lanname)
+                           FROM pg_transform AS o JOIN pg_language AS l ON l.oid = o.trflang WHERE o.oid = c.objoid)
                     ELSE CASE WHEN i.type LIKE '% column' THEN 'COLUMN'
                               WHEN i.type = 'table constraint' THEN 'CONSTRAINT'
                               WHEN i.type IN ('function', 'procedure', 'aggregate') THEN 'ROUTINE'

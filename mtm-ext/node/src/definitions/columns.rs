@@ -7,7 +7,7 @@ use super::{Finding, OWNER_FIRST, commented};
 const INHERITED: &str = "-- It comes with the column of the parent.";
 const NAMES_FIRST: &str = "-- Columns have other names on that node. Mend that, and compare again.";
 /// One may as well have been dropped, and another one added.
-const IF_SAME: &str = "-- If these are the same columns (otherwise drop them there): ";
+pub(super) const IF_SAME: &str = "-- If these are the same columns (otherwise drop them there): ";
 
 /// Renames them, in place of all other repairs of their table or type on that node.
 pub(super) fn rename(all: &mut [Finding]) {

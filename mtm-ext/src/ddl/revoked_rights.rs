@@ -158,9 +158,11 @@ const GRANT: &str = "UPDATE pg_catalog.pg_namespace \
      SET nspacl = coalesce(nspacl, pg_catalog.acldefault('n', nspowner)) \
        || pg_catalog.makeaclitem($2, nspowner, $3, false) WHERE oid = $1";
 
+/// What `array_remove` leaves of one right has no dimension, and is no list of rights: `$5` is an empty one.
 const REVOKE: &str = "UPDATE pg_catalog.pg_namespace \
-     SET nspacl = nullif(pg_catalog.array_remove(nspacl, pg_catalog.makeaclitem($2, nspowner, $3, false)), \
-       CASE WHEN $4 THEN pg_catalog.acldefault('n', nspowner) END) WHERE oid = $1";
+     SET nspacl = (SELECT CASE WHEN pg_catalog.cardinality(rest) = 0 THEN $5 \
+         ELSE nullif(rest, CASE WHEN $4 THEN pg_catalog.acldefault('n', nspowner) END) END \
+       FROM pg_catalog.array_remove(nspacl, pg_catalog.makeaclitem($2, nspowner, $3, false)) AS rest) WHERE oid = $1";
 
 /// Gives the role what it lacks, but not on another owner's schema: this node alone may have had one of that name.
 fn give(had: &[Right], role: &[u8]) -> Vec<Given> {
@@ -206,8 +208,10 @@ fn is_untouched(schema: Oid) -> bool {
 
 impl Given {
     fn change(&self, query: &str) {
-        let args: [DatumWithOid<'_>; 4] =
-            [self.schema.into(), self.role.into(), self.right.into(), self.untouched.into()];
+        // SAFETY: a value of this type.
+        let empty = unsafe { DatumWithOid::new(super::acl::array(&[]), pg_sys::ACLITEMARRAYOID) };
+        let args =
+            [self.schema.into(), self.role.into(), self.right.into(), self.untouched.into(), empty];
         as_server(|| {
             Spi::connect_mut(|client| client.update(query, None, &args).map(|_| Some(())))
         });

@@ -13,6 +13,8 @@ use std::time::Duration;
 checks!("repairs":
     every_kind_is_found_and_mended,
     what_is_his_is_made_as_him,
+    advice_runs_nothing_of_his_unsaid,
+    a_lent_schema_keeps_its_empty_rights,
     what_needs_his_code_is_advice,
     his_extensions_and_functions_are_not_taken_over,
     names_that_look_temporary,
@@ -192,6 +194,39 @@ fn what_is_his_is_made_as_him(a: &Arena) -> Result<()> {
          DROP SEQUENCE q; DROP TYPE pair, span; DROP OPERATOR @@@ (NONE, e); COMMENT ON TABLE u IS NULL",
         &["table rep_b.t", "table rep_b.part", "index rep_b.i", "sequence rep_b.q", "type rep_b.pair"]
             .map(|object| (object, AS_HIM)),
+    )
+}
+
+/// To drop a column the server computes what is constant in a partition key.
+fn advice_runs_nothing_of_his_unsaid(a: &Arena) -> Result<()> {
+    let table = |name| {
+        format!("CREATE TABLE {name}(id serial) PARTITION BY LIST ((id > 0 AND rep_b.who()))")
+    };
+    proposes(
+        a,
+        &format!(
+            "{}; CREATE TYPE rep_a.e AS ENUM (); CREATE TRANSFORM FOR rep_a.e LANGUAGE sql (FROM SQL WITH FUNCTION prsd_lextype(internal));
+             SET ROLE rep_bob; {}; CREATE UNLOGGED TABLE rep_b.u()",
+            table("rep_a.p"),
+            table("rep_b.p")
+        ),
+        "ALTER TABLE rep_a.p ADD extra int; ALTER TABLE rep_b.p ADD extra int; ALTER TABLE rep_b.u SET LOGGED;
+         ALTER SEQUENCE rep_b.p_id_seq SET UNLOGGED; COMMENT ON TRANSFORM FOR rep_a.e LANGUAGE sql IS 'x'",
+        &[
+            ("column rep_a.p.extra", "-- If nobody needs what it deletes, and you trust"),
+            ("column rep_b.p.extra", &format!("-- If nobody needs what it deletes: {AS_HIM}")),
+            ("table rep_b.u", &format!("-- If its rows may be lost in a crash: {AS_HIM}")),
+            ("sequence rep_b.p_id_seq", "ALTER SEQUENCE"),
+        ],
+    )
+}
+
+fn a_lent_schema_keeps_its_empty_rights(a: &Arena) -> Result<()> {
+    proposes(
+        a,
+        "SET ROLE rep_bob; CREATE TABLE rep_b.t(id int); CREATE INDEX i ON rep_b.t(id); REVOKE ALL ON SCHEMA rep_b FROM rep_bob",
+        "DROP INDEX rep_b.i",
+        &[("index rep_b.i", AS_HIM)],
     )
 }
 

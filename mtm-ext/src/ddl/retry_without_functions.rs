@@ -380,6 +380,23 @@ pub(super) fn check_rewrite(relation: Oid) {
     }
 }
 
+/// After a statement that has added these columns. In a local table no value comes from the origin in place of one that has
+/// not passed its domains.
+pub(super) fn check_new_columns(mut columns: impl Iterator<Item = (Oid, i16)>) {
+    // SAFETY: look-ups in tables that the statement has locked; the snapshot is a constant of the server.
+    let is_unchecked = |(table, number)| unsafe {
+        let is_domain = |of: &Oid| pg_sys::get_typtype(*of) as u8 == pg_sys::TYPTYPE_DOMAIN;
+        pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_RELATION
+            && local_tables::is_local(table)
+            && catalog::has_value(table, number)
+            && rows::types_within(pg_sys::get_atttype(table, number)).iter().any(is_domain)
+            && catalog::scan(table, None, [], &raw mut pg_sys::SnapshotSelfData, |_| true)
+    };
+    if SILENT.load(Relaxed) && columns.any(is_unchecked) {
+        give_up();
+    }
+}
+
 /// The node stays out, and begins anew with an ordinary try.
 fn give_up() -> ! {
     report::error(

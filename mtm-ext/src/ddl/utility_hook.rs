@@ -466,6 +466,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     if running.is_of_origin {
         super::key_fields::refuse_dropped(&running.effects);
     }
+    super::retry_without_functions::check_new_columns(running.effects.new_columns());
     if let Some(renamed) = running.renamed {
         if running.is_of_origin {
             lock_holders::renamed::confirm(renamed, &running.effects);

@@ -43,6 +43,7 @@ checks!("on_the_side":
     no_policy_is_passed_without_functions,
     no_domain_is_passed_without_checks,
     no_local_row_is_rewritten_without_functions,
+    nor_does_one_get_an_unchecked_default,
     no_setting_is_left_by_a_constant,
 );
 
@@ -705,6 +706,20 @@ fn no_local_row_is_rewritten_without_functions(a: &Arena) -> Result<()> {
     a.run(1, "DROP TABLE ots_own.t")?;
     ensure!(kept == "x", "{kept}");
     Ok(())
+}
+
+fn nor_does_one_get_an_unchecked_default(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_silent")?;
+    executes_on_three(a, &session, "ots_silent")?;
+    a.run(1, "CREATE DOMAIN ots_silent.word AS text CHECK (VALUE <> 'bad')")?;
+    session.run("CREATE TABLE t (id int PRIMARY KEY); SELECT mtm.make_table_local('t')")?;
+    a.run(3, "INSERT INTO ots_silent.t VALUES (1)")?;
+    let add = "ALTER TABLE t ADD c word[] DEFAULT ARRAY[coalesce(on_three('SELECT 1 / 0'), 'bad')]";
+    let stayed = stays_out_for(a, "ots_silent", add);
+    let kept = a.ask(3, "SELECT c FROM ots_silent.t")?;
+    a.run(1, "DROP TABLE ots_silent.t")?;
+    ensure!(kept == "{x}", "{kept}");
+    stayed
 }
 
 /// It is computed when the table is opened, before the values of the first row are read.

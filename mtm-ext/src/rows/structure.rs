@@ -33,8 +33,9 @@ impl Structure {
             // Rows find their columns by name.
             columns.sort_by_cached_key(|column| bytes(column.attname.data.as_ptr()));
             let mut left: Vec<Oid> = columns.iter().map(|column| column.atttypid).collect();
-            let (mut bytes, mut owners) = (Vec::new(), vec![(*(*table).rd_rel).relowner]);
-            let (mut w, mut numbers) = (Writer::new(&mut bytes), HashMap::new());
+            let (mut out, mut owners) = (Vec::new(), vec![(*(*table).rd_rel).relowner]);
+            let (mut w, mut numbers) = (Writer::new(&mut out), HashMap::new());
+            columns.iter().for_each(|column| w.bytes(&bytes(column.attname.data.as_ptr())));
             while let Some(one) = left.pop() {
                 if types::has_fixed_number(one) {
                     w.u32(one.to_u32());
@@ -62,7 +63,7 @@ impl Structure {
                     left.extend(parts);
                 }
             }
-            Self { bytes, owners }
+            Self { bytes: out, owners }
         }
     }
 
@@ -77,9 +78,9 @@ impl Structure {
         }
     }
 
-    /// An ERROR if values of another structure would pass for those of another role's domain here.
+    /// An ERROR if values of another structure would pass for those of a domain here.
     pub(super) fn require(&self, theirs: &[u8], schema: &[u8], name: &[u8]) {
-        if self.bytes != theirs && self.owners.iter().any(|owner| *owner != self.owners[0]) {
+        if self.bytes != theirs && self.owners.len() > 1 {
             error::differs(schema, name, "its values consist of other types here");
         }
     }

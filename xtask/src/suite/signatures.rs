@@ -71,6 +71,15 @@ fn no_value_gets_past_the_check_of_a_domain(a: &Arena) -> Result<()> {
         );
         other.run("DROP DOMAIN sg_before.word")?;
     }
+    // The same types, in other columns.
+    eve.run("CREATE TABLE t AS SELECT 1 AS id; ALTER TABLE t ADD c public.sg_checked[]")?;
+    eve.run(
+        "BEGIN; SET LOCAL search_path = sg_before, sg_types; ALTER TABLE t RENAME c TO k;
+         ALTER TABLE t ADD c text DEFAULT lower('{bad}'); CREATE INDEX ON sg_types.t (shows(c))",
+    )?;
+    other.run("CREATE TABLE sg_before.t(c int)")?;
+    let refused = eve.refused("COMMIT")?;
+    ensure!(refused.detail.starts_with("Its values consist of other types"), "{refused}");
     Ok(())
 }
 
@@ -105,7 +114,8 @@ fn nor_where_types_differ_already(a: &Arena) -> Result<()> {
     }
     let (eve, three) = (owner(a, "sg_later")?, admin(a, 3)?);
     a.run(1, "CREATE DOMAIN sg_later.checked AS text CHECK (VALUE <> 'bad')")?;
-    eve.run("CREATE TYPE w AS (a text); CREATE TABLE t(id int PRIMARY KEY, c w)")?;
+    eve.run("CREATE TYPE w AS (a text)")?;
+    a.run(1, "CREATE TABLE sg_later.t(id int PRIMARY KEY, c sg_later.w); GRANT INSERT ON sg_later.t TO sg_later")?;
     let field = |of| format!("ALTER TYPE sg_later.w DROP ATTRIBUTE a, ADD ATTRIBUTE a {of}");
     three.run(&field("sg_later.checked"))?;
     let insert = "INSERT INTO t VALUES (1, '(bad)')";
@@ -245,5 +255,10 @@ fn a_schema_keeps_its_name_for_rows_of_its_types(a: &Arena) -> Result<()> {
         super::renames::gives_up(&a.on(node)?, "ALTER SCHEMA sg_home RENAME TO sg_moved")?;
     }
     writer.run("COMMIT; ALTER SCHEMA sg_home RENAME TO sg_moved")?;
-    a.expect("SELECT (c).a FROM sg_away", "1")
+    a.expect("SELECT (c).a FROM sg_away", "1")?;
+    // Who renames does not see this table yet.
+    writer.run("BEGIN; CREATE TABLE sg_new(c sg_outer); INSERT INTO sg_new VALUES ('(2)')")?;
+    super::renames::gives_up(&a.on(1)?, "ALTER DOMAIN sg_moved.d RENAME TO e")?;
+    writer.run("COMMIT")?;
+    a.expect("SELECT (c).a FROM sg_new", "2")
 }

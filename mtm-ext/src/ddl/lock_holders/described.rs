@@ -187,7 +187,7 @@ pub(in crate::ddl) fn lock_parts_of_name(object: Object) {
 }
 
 /// Of these objects and of what they need in turn, such as their schemas; but for those that are `done`.
-fn lock_names(mut open: Vec<Object>, mut done: HashSet<Object>) {
+pub(super) fn lock_names(mut open: Vec<Object>, mut done: HashSet<Object>) {
     let mut locked = 0;
     while let Some(object) = open.pop() {
         if done.insert(object) {

@@ -7,15 +7,17 @@ use crate::pg::{compat, shmem, xact};
 use crate::rows;
 use core::sync::atomic::Ordering;
 use pgrx::pg_sys::{self, NodeTag, ObjectType, Oid};
+use std::collections::HashSet;
 
 /// pg_db_role_setting and pg_parameter_acl. The server locks none of their rows as objects.
 const SETTINGS: u32 = 2964;
 const PARAMETERS: u32 = 6243;
 
-/// After a statement: keeps the enums and composite types within the rows of these tables as they are. Rows and defaults
-/// have their values and fields, and who changes one does not see a new column yet.
+/// After a statement: keeps the enums, composite types and domains within the rows of these tables as they are. Rows and defaults
+/// have their values, fields and names, and who changes one does not see a new column yet.
 pub(in crate::ddl) fn lock_types_of(tables: &[Oid]) {
     let tables = tables.iter().filter(|table| xact::is_logged_table(**table));
+    let mut domains = Vec::new();
     for of in tables.flat_map(|table| rows::types_of_rows(*table).into_iter().skip(1)) {
         if of.to_u32() < pg_sys::FirstNormalObjectId {
             continue;
@@ -28,8 +30,13 @@ pub(in crate::ddl) fn lock_types_of(tables: &[Oid]) {
                 pg_sys::LockDatabaseObject(pg_sys::TypeRelationId, of, 0, mode);
             } else if composite != pg_sys::InvalidOid {
                 pg_sys::LockRelationOid(composite, mode);
+            } else if pg_sys::get_typtype(of) as u8 == pg_sys::TYPTYPE_DOMAIN {
+                domains.push((pg_sys::TypeRelationId, of));
             }
         }
+    }
+    if !xact::is_applying() {
+        super::described::lock_names(domains, HashSet::new());
     }
 }
 

@@ -51,6 +51,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     locks_rows: hook::row_locks::are_on,
     lock_row: hook::row_locks::lock,
     search_users: hook::deadlocks::search_users,
+    advisory_locks_travel: hook::advisory::travel,
     rows_locked: hook::row_locks::count,
     takes_values: hook::row_locks::takes_values,
     free_rows: hook::row_locks::release,

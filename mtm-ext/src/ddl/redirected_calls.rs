@@ -3,12 +3,16 @@
 //!
 //! The planner puts the bodies of simple SQL functions into the query after that, so functions with such
 //! calls are kept whole: then their bodies are planned by themselves. Where an expression
-//! is evaluated without the planner, `setval()` is refused (`object_access`).
+//! is evaluated without the planner, they are refused (`object_access`), but for advisory locks and notifications in the
+//! arguments of CALL: no other such expression passes a hook between its analysis and its evaluation.
 
 use crate::locks::advisory;
+use crate::pg::callbacks::callbacks;
 use crate::pg::compat::{expression_tree_walker, query_tree_walker};
 use crate::pg::{next_hook, session, xact};
+use crate::report;
 use crate::transaction::{log_messages, notify};
+use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag};
 use std::ffi::{c_char, c_int, c_void};
 
@@ -117,6 +121,70 @@ unsafe extern "C-unwind" fn planner(
         }
         next_hook::plan(PREVIOUS, query, text, allowed(options), params)
     }
+}
+
+/// The same statement; of a CALL, with our functions in its arguments.
+///
+/// # Safety
+/// The arguments of a utility hook. A plain frame: errors of the server pass through it.
+pub(super) unsafe fn in_arguments(mut call: next_hook::Utility) -> next_hook::Utility {
+    // SAFETY: the node is read as what its tag says. A tree that is not read-only may be scribbled on.
+    unsafe {
+        if (*(*call.pstmt).utilityStmt).type_ == NodeTag::T_CallStmt && redirects() {
+            if core::mem::take(&mut call.read_only_tree) {
+                call.pstmt = copy(call.pstmt);
+            }
+            let stmt = (*call.pstmt).utilityStmt.cast::<pg_sys::CallStmt>();
+            redirect_argument((*stmt).funcexpr.cast(), core::ptr::null_mut());
+        }
+    }
+    call
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn copy(pstmt: *mut pg_sys::PlannedStmt) -> *mut pg_sys::PlannedStmt {
+    // SAFETY: a tree of the server, which would make the same copy in the same memory before it executes it.
+    unsafe { pg_sys::copyObjectImpl(pstmt.cast()).cast() }
+}
+
+/// A plain frame within the server's walker.
+unsafe extern "C-unwind" fn redirect_argument(node: *mut pg_sys::Node, none: *mut c_void) -> bool {
+    // SAFETY: null or a node, read as what its tag says; our function has the same arguments and result as the server's.
+    unsafe {
+        if !node.is_null() && (*node).type_ == NodeTag::T_FuncExpr {
+            let call = node.cast::<pg_sys::FuncExpr>();
+            advisory::exchange(call);
+            if (*call).funcid.to_u32() == pg_sys::F_PG_NOTIFY
+                && let ours = notify::ours()
+                && ours != pg_sys::InvalidOid
+            {
+                (*call).funcid = ours;
+            }
+        }
+        expression_tree_walker(node, redirect_argument, none)
+    }
+}
+
+/// The server is about to call a function. An ERROR if that would lock or notify here only, where ours would reach all
+/// nodes: nobody would notice that two sessions have the lock, or that a listener sleeps on.
+pub(super) fn refuse_missed(function: pg_sys::Oid) {
+    let (what, setting) = match function.to_u32() {
+        pg_sys::F_PG_NOTIFY if notify::travels() && notify::ours() != pg_sys::InvalidOid => {
+            ("call pg_notify()", "notify_all_nodes")
+        }
+        other if advisory::is_exchanged(other) && (callbacks().advisory_locks_travel)() => {
+            ("take an advisory lock", "advisory_locks")
+        }
+        _ => return,
+    };
+    report::error(
+        PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+        format!("cannot {what} in this place"),
+        "Only calls in queries and in arguments of CALL reach other nodes.",
+        &format!(
+            "Call it in a SELECT or in a function in PL/pgSQL, or set \"multimaster.{setting}\" to off."
+        ),
+    );
 }
 
 /// No parallel plans where functions are watched: only this process knows what they must not do.

@@ -40,6 +40,7 @@ unsafe fn run_utility(call: next_hook::Utility) {
     // SAFETY: the server's arguments. This frame has nothing to drop, so errors of the server pass
     // through it as they are; what is to be remembered meanwhile, `statement_stack` keeps.
     unsafe {
+        let call = redirected_calls::in_arguments(call);
         let begun = before(call.pstmt, call.query, call.context);
         if begun.course == Course::Done {
             return;

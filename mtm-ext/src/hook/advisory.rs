@@ -29,11 +29,20 @@ thread_local! {
     static WISHES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Takes a lock; `false` if another session has it and this one does not wait.
-pub fn lock(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
+fn stay_here() -> bool {
     // Workers and sessions of other nodes act for a session that has asked, or lock as their node's own.
     let is_client = || access::is_supervised() || writes_past_cluster::only_looks();
-    if !guc::ADVISORY_LOCKS.get() || sqlrun::is_own() || crate::ddl::everywhere() || !is_client() {
+    !guc::ADVISORY_LOCKS.get() || sqlrun::is_own() || crate::ddl::everywhere() || !is_client()
+}
+
+/// Whether other nodes are asked for this session's locks.
+pub fn travel() -> bool {
+    session::is_in_cluster() && session::writes(Protocol::THIRD) && !stay_here()
+}
+
+/// Takes a lock; `false` if another session has it and this one does not wait.
+pub fn lock(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
+    if stay_here() {
         return advisory::take(key, mode, span, waits);
     }
     let me = proc::my_procno() as usize;

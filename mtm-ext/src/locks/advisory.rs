@@ -67,6 +67,12 @@ pub fn takes(function: u32) -> bool {
     CALLS.iter().any(|(theirs, ..)| *theirs == function)
 }
 
+/// Whether it is one of them, and the extension has ours for it already.
+pub fn is_exchanged(function: u32) -> bool {
+    let call = CALLS.iter().find(|(theirs, ..)| *theirs == function);
+    call.is_some_and(|(_, ours, _)| our_function(*ours) != pg_sys::InvalidOid)
+}
+
 /// Whether this is one of the server's functions that take or release advisory locks of the session.
 pub fn is_for_session(function: u32) -> bool {
     const RELEASE: [u32; 5] = [
@@ -123,7 +129,7 @@ extern "C-unwind" fn our_function(ours: Ours) -> Oid {
         Ours::Try => (c"try_advisory_lock", &[bigint, int]),
         Ours::TryPair => (c"try_advisory_lock", &[int, int, int]),
     };
-    // SAFETY: catalog look-ups while a query is planned.
+    // SAFETY: catalog look-ups inside a transaction.
     unsafe { rights::function(pg_sys::get_namespace_oid(c"mtm".as_ptr(), true), name, arguments) }
 }
 

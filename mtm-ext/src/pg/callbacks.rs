@@ -42,6 +42,8 @@ pub struct Callbacks {
     pub lock_row: fn(Row, (Strength, Purpose), Policy) -> Got,
     /// This session has waited long for its proxies: searches for a deadlock.
     pub search_users: fn(),
+    /// Whether other nodes are asked for this session's advisory locks.
+    pub advisory_locks_travel: fn() -> bool,
     /// How many rows this session's transaction has locked.
     pub rows_locked: fn() -> u32,
     /// Whether it asks for more values of new rows.

@@ -59,7 +59,7 @@ pub unsafe fn skips(stmt: *const pg_sys::Node) -> bool {
 /// Our function, which is called in the place of `pg_notify()`, if the extension is there and has it.
 #[pgrx::pg_guard]
 pub extern "C-unwind" fn ours() -> Oid {
-    // SAFETY: look-ups in the catalog while a query is planned.
+    // SAFETY: look-ups in the catalog inside a transaction.
     unsafe {
         let schema = pg_sys::get_namespace_oid(c"mtm".as_ptr(), true);
         rights::function(schema, c"notify", &[pg_sys::TEXTOID, pg_sys::TEXTOID])
@@ -99,13 +99,19 @@ fn notify_here(channel: &[u8], payload: &[u8]) {
     }
 }
 
+/// Whether other nodes are to hear this session's notifications.
+pub fn travels() -> bool {
+    guc::NOTIFY_ALL_NODES.get()
+        && session::replicates()
+        && session::writes(Protocol::THIRD)
+        && !xact::is_applying()
+}
+
 fn note(channel: &[u8], payload: &[u8]) {
     if guc::NOTIFY_ALL_NODES.get() && writes_past_cluster::only_looks() {
         writes_past_cluster::writes();
     }
-    let travels =
-        guc::NOTIFY_ALL_NODES.get() && session::replicates() && session::writes(Protocol::THIRD);
-    if travels {
+    if travels() {
         PENDING.with_borrow_mut(|pending| pending.add(depth(), channel, payload));
     }
 }

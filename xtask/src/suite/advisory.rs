@@ -16,6 +16,7 @@ checks!("advisory":
     counted_and_released,
     a_transactions_lock_ends_when_all_see_its_commit,
     in_functions_views_and_prepared_statements,
+    calls_outside_of_queries,
     timeouts_and_cancel_end_the_wait,
     one_of_a_deadlock_gives_way,
     of_many_who_try_one_gets_it,
@@ -148,6 +149,42 @@ fn in_functions_views_and_prepared_statements(a: &Arena) -> Result<()> {
     ensure!(error.state == "42501", "{error}");
     one.run("ROLLBACK")?;
     one.run(&format!("DROP ROLE {role}")).map(drop)?;
+    Ok(())
+}
+
+/// None of them locks on its own node only, unless that is asked for.
+fn calls_outside_of_queries(a: &Arena) -> Result<()> {
+    let (one, lock) = (a.on(1)?, "pg_try_advisory_lock(7320)");
+    one.run(&format!(
+        "CREATE PROCEDURE av_takes(boolean) LANGUAGE sql AS '';
+         CREATE TABLE av_default(id int PRIMARY KEY, got boolean DEFAULT {lock});
+         CREATE TABLE av_checked(id int PRIMARY KEY CHECK ({lock}));
+         PREPARE av_given(boolean) AS SELECT $1"
+    ))?;
+    for way in [
+        &format!("CALL av_takes({lock})"),
+        &format!(
+            "DO $$ BEGIN FOR i IN 1..3 LOOP CALL av_takes(i = 3 AND {lock}); COMMIT; END LOOP; END $$"
+        ),
+        "INSERT INTO av_default VALUES (1)",
+    ] {
+        one.run(way)?;
+        ensure!(!is_free(a, 2, "7320")?, "{way} did not exclude node 2");
+        one.run("SELECT pg_advisory_unlock_all()")?;
+    }
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    for (setting, expected) in [("on", Some("0A000")), ("off", None)] {
+        one.run(&format!("SET multimaster.advisory_locks = {setting}"))?;
+        let states = [
+            one.run(&format!("EXECUTE av_given({lock})")).err(),
+            one.run("INSERT INTO av_checked VALUES (1)").err(),
+            one.run("COPY av_default(id) FROM '/dev/null'").err(),
+        ]
+        .map(|error| error.map(|error| error.state));
+        ensure!(states.iter().all(|state| state.as_deref() == expected), "{setting}: {states:?}");
+    }
     Ok(())
 }
 

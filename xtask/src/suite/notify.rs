@@ -3,6 +3,7 @@
 use super::arena::{Arena, is_retryable};
 use super::checks;
 use super::failover::{GO_ON_WITHIN, all_online};
+use crate::cluster::Kind;
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 checks!("notify":
     every_way_to_notify_reaches_all_nodes,
+    calls_outside_of_queries,
     only_what_is_committed_and_once,
     heard_when_it_can_be_seen,
     in_the_order_of_commits,
@@ -90,6 +92,22 @@ fn every_way_to_notify_reaches_all_nodes(a: &Arena) -> Result<()> {
         a.run(id, sql)?;
     }
     ears.expect(&ways.map(|(_, _, payload)| payload))
+}
+
+fn calls_outside_of_queries(a: &Arena) -> Result<()> {
+    let (one, mut ears) = (a.on(1)?, Ears::open(a, "n_outside")?);
+    one.run(
+        "CREATE PROCEDURE n_takes(text) LANGUAGE sql AS ''; PREPARE n_given(text) AS SELECT $1",
+    )?;
+    one.run("CALL n_takes(pg_notify('n_outside', 'call')::text); NOTIFY n_outside, 'end'")?;
+    ears.expect(&["call", "end"])?;
+    if a.cluster.kind == Kind::Multimaster {
+        let execute = "EXECUTE n_given(pg_notify('n_outside', 'execute')::text)";
+        let error = one.refused(execute)?;
+        ensure!(error.state == "0A000", "{error}");
+        one.run(&format!("SET multimaster.notify_all_nodes = off; {execute}"))?;
+    }
+    Ok(())
 }
 
 fn only_what_is_committed_and_once(a: &Arena) -> Result<()> {

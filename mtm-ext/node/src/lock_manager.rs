@@ -17,6 +17,7 @@
 
 mod batches;
 mod held;
+mod line;
 mod message;
 mod optimistic;
 mod proxies;
@@ -24,6 +25,7 @@ mod request;
 
 pub use batches::Rows;
 pub use held::{Lock, RESERVED, SHARED, pool_size};
+pub use line::Used;
 pub use message::LockMessage;
 pub use proxies::{Awaiting, Locker, Met, Proxy, table_bit};
 pub use request::{Purpose, Request, Row, Search, Span, Strength, Ticket};
@@ -289,7 +291,8 @@ impl LockManager<'_> {
 
     /// The locks that keep this request waiting.
     fn holders<'s>(&'s self, request: &'s Request) -> impl Iterator<Item = &'s Lock> {
-        self.locks_on(request.row).filter(|lock| lock.keeps_waiting(request))
+        self.locks_on(request.row)
+            .filter(|lock| lock.keeps_waiting(request) && !self.lets_pass(lock, request))
     }
 
     /// The requests of this node that come before it.
@@ -364,7 +367,9 @@ impl LockManager<'_> {
         }
         let is_batch = self.places[at].loans.ask(row, strength);
         let (ticket, has_spans) = (self.ticket(at), beside > 0);
-        let request = Request { ticket, row, strength, purpose, has, has_spans, is_batch };
+        let goes_first = row.is_whole() && self.goes_first(at);
+        let request =
+            Request { ticket, row, strength, purpose, has, has_spans, is_batch, goes_first };
         self.places[at].wanted = Some(Wanted::new(request, missing, others));
         Wish::Asks(request, missing)
     }
@@ -447,17 +452,19 @@ impl LockManager<'_> {
         let mut passed: Vec<Wanted> =
             waiting.filter(|wanted| wanted.is_passed_by(request)).copied().collect();
         passed.sort_unstable_by_key(|wanted| wanted.request.ticket);
-        let renew = |Wanted { request, others, .. }| {
-            let at = request.ticket.place as usize;
-            // Or two who wait would pass each other for ever.
-            let request =
-                Request { ticket: self.ticket(at), has_spans: false, is_batch: false, ..request };
-            let free = self.shared.table(request.row.table).free[request.strength as usize];
-            let missing = others.difference(free).without(self.me);
-            self.places[at].wanted = Some(Wanted::new(request, missing, others));
-            at
-        };
-        passed.into_iter().map(renew).collect()
+        passed.into_iter().map(|wanted| self.renew(wanted.request, wanted.others)).collect()
+    }
+
+    /// Gives a request of this node a new ticket, for which nobody has answered. Returns its place.
+    fn renew(&mut self, request: Request, others: NodeSet) -> usize {
+        let at = request.ticket.place as usize;
+        // Or two who wait would pass each other for ever.
+        let request =
+            Request { ticket: self.ticket(at), has_spans: false, is_batch: false, ..request };
+        let free = self.shared.table(request.row.table).free[request.strength as usize];
+        let missing = others.difference(free).without(self.me);
+        self.places[at].wanted = Some(Wanted::new(request, missing, others));
+        at
     }
 
     /// Another node asks for a row. `send` is for that node. Returns the processes that it passes: they have a new
@@ -630,6 +637,9 @@ impl LockManager<'_> {
     pub fn found(&mut self, at: usize, search: Search) -> Found {
         let Some(place) = self.places.get_mut(at) else { return Found::NoWait };
         let Some(wanted) = &mut place.wanted else { return place.tables.found(search) };
+        if search.is_in_line_for(wanted.request.ticket) {
+            return self.leave_line(at);
+        }
         match wanted.searches.pass(wanted.request.ticket, search) {
             Passed::Deadlock => Found::Deadlock,
             Passed::Enough => Found::Enough,
@@ -651,4 +661,6 @@ pub enum Found<M = LockMessage> {
     Wait(NodeSet, M),
     /// It is the one who searches, and is to be woken.
     Deadlock,
+    /// Those before it in line wait for it. It is to be woken, and asks to go before them.
+    GoesFirst,
 }

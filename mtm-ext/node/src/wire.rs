@@ -290,6 +290,7 @@ mod tests {
             has,
             has_spans: xid.0 % 11 < 5,
             is_batch: xid.0 % 7 < 3,
+            goes_first: xid.0 % 13 < 6,
         };
         let search = Search { victim: ticket, number: parts.which, hops: 7 };
         match (parts.which, xid.0 % 2) {

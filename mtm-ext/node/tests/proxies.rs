@@ -3,7 +3,7 @@
 use mtm_core::{Instant, NodeId, NodeSet, Rng};
 use mtm_node::lock_manager::{
     Awaiting, Found, Lock, LockManager, LockMessage, Locker, Met, Place, Purpose, RESERVED, Row,
-    Search, Shared, Strength, Ticket, Wish, table_bit,
+    Search, Shared, Standing, Strength, Ticket, Used, Wish, table_bit,
 };
 use std::collections::BTreeSet;
 
@@ -91,7 +91,8 @@ impl World {
             if wait == Wait::User { (t, here, there) } else { (next, there, here) };
         let (ticket, since) = self.manager(from).begin_locking(locker, NodeSet::only(id(to)));
         let mut locks = self.manager(to);
-        let proxy = locks.begin_proxy(MOST + locker, Locker { ticket, steps_back: false });
+        let proxy = locks
+            .begin_proxy(MOST + locker, Locker { ticket, steps_back: false, goes_first: false });
         match wait {
             Wait::User => self.manager(from).await_proxies(t, Some(since)),
             Wait::Tentative => proxy.tentative |= table_bit(TABLE),
@@ -149,6 +150,7 @@ impl World {
         }
         match self.manager(node).found(t, search) {
             Found::Deadlock => _ = self.gave_way.insert(t),
+            Found::GoesFirst => _ = self.went_first.insert(t),
             Found::Wait(nodes, message) => self.send((nodes, message)),
             Found::NoWait if wait.is_some() => match self.manager(node).met(proxy, TABLE, search) {
                 Met::Deadlock => _ = self.gave_way.insert(t),
@@ -219,4 +221,92 @@ fn a_locker_is_known_until_its_transaction_ends() {
     assert_eq!((locks.locker(first), locks.asked_to_step_back(first)), (None, None));
     assert_eq!((locks.locker(second), locks.awaiting(1)), (Some(1), Awaiting::Waits));
     assert_eq!(locks.locker(Ticket { place: u32::MAX, ..second }), None);
+}
+
+/// Lockers of one table, each at place 0 of its node.
+impl World {
+    /// A statement begins. Whether it gets the row that stands for the table.
+    fn locks_table(&mut self, node: usize, strength: Strength, used: Used) -> bool {
+        let (mut locks, all) = (self.manager(node), NodeSet::first(NODES as u8));
+        locks.begin_statement(0, [TABLE].into_iter(), used);
+        locks.want(0, Row::whole(1), (strength, Purpose::Hold), all, Instant(1));
+        self.gets_table(node)
+    }
+
+    fn gets_table(&mut self, node: usize) -> bool {
+        let request = self.manager(node).request(0).unwrap();
+        for other in (0..NODES).filter(|other| *other != node) {
+            let mut answers = Vec::new();
+            self.manager(other).asked(request, Instant(1), |answer| answers.push(answer));
+            for answer in answers {
+                self.manager(node).answered(id(other), &answer);
+            }
+        }
+        self.manager(node).look(0, NodeSet::first(NODES as u8)) == Standing::Has
+    }
+
+    /// What its search finds if the locker of the other node waits for it.
+    fn circle(&mut self, node: usize, other: usize) -> Found {
+        let Some((_, LockMessage::Chase(search, request))) = self.manager(node).search(0) else {
+            panic!("it does not wait");
+        };
+        let (_, search) = self.manager(other).chased(search, &request)[0];
+        self.manager(node).found(0, search)
+    }
+}
+
+#[test]
+fn a_locker_passes_those_in_line_and_they_keep_their_order() {
+    for waits_for_it in [0, 1] {
+        let mut world = World::new();
+        assert!(world.locks_table(0, Strength::Update, Used::Not));
+        assert!(!world.locks_table(1, Strength::Update, Used::Not));
+        assert!(!world.locks_table(2, Strength::Share, Used::Not));
+        assert_eq!(world.circle(2, waits_for_it), Found::GoesFirst);
+        assert!(world.gets_table(2));
+        let mut locks = world.manager(2);
+        assert!(locks.goes_first_at(0, TABLE) && !locks.goes_first_at(0, TABLE + 1));
+        locks.end(0, |_, _| ());
+        assert!(!world.gets_table(1));
+        world.manager(0).end(0, |_, _| ());
+        assert!(world.gets_table(1));
+    }
+}
+
+#[test]
+fn what_a_locker_has_already_is_not_passed() {
+    for (used, is_earlier, wanted, found) in [
+        (Used::Not, true, Strength::Share, Found::Deadlock),
+        (Used::Written, false, Strength::Share, Found::Deadlock),
+        (Used::Read, false, Strength::Update, Found::Deadlock),
+        (Used::Read, false, Strength::Share, Found::GoesFirst),
+    ] {
+        let mut world = World::new();
+        assert!(world.locks_table(0, Strength::Update, used));
+        if is_earlier {
+            world.manager(0).begin_statement(0, [TABLE + 1].into_iter(), Used::Not);
+        }
+        assert!(!world.locks_table(1, wanted, Used::Not));
+        assert_eq!(world.circle(1, 0), found, "{used:?}, {wanted:?}");
+    }
+}
+
+#[test]
+fn nobody_passes_who_goes_first() {
+    let mut world = World::new();
+    for node in 0..NODES {
+        assert_eq!(world.locks_table(node, Strength::Update, Used::Not), node == 0);
+    }
+    assert_eq!([world.circle(2, 0), world.circle(1, 0)], [Found::GoesFirst; 2]);
+    assert_eq!(
+        [world.gets_table(2), world.gets_table(1), world.gets_table(2)],
+        [false, true, false]
+    );
+    assert_eq!(world.circle(2, 1), Found::Deadlock);
+    let (ticket, _) = world.manager(1).begin_locking(0, NodeSet::only(id(0)));
+    let mut locks = world.manager(0);
+    let first = Locker { ticket, steps_back: true, goes_first: true };
+    locks.begin_proxy(MOST, first).tentative = table_bit(TABLE);
+    assert!(!locks.proxy(MOST).unwrap().is_tentative(TABLE));
+    assert!(!locks.begin_proxy(MOST, Locker { goes_first: false, ..first }).is_tentative(TABLE));
 }

@@ -241,7 +241,7 @@ pub(super) fn found(at: usize, search: Search) -> bool {
     match shmem::advisory(|locks| locks.found(at, search)) {
         Found::NoWait => return false,
         Found::Enough => {}
-        Found::Deadlock => proc::wake(at as proc::ProcNo),
+        Found::Deadlock | Found::GoesFirst => proc::wake(at as proc::ProcNo),
         Found::Wait(nodes, next) => send(nodes, next),
     }
     true

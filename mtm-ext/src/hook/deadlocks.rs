@@ -57,9 +57,15 @@ pub(super) fn follow_proxy(search: Search, locker: Ticket) {
 
 /// Goes on at these processes of this node, and at whom they wait for here.
 pub(super) fn follow(search: Search, first: Vec<usize>) {
+    follow_each(first.into_iter().map(|at| (at, search)).collect());
+}
+
+/// The same with a search for each.
+pub(super) fn follow_each(first: Vec<(usize, Search)>) {
     let all = proxies::all();
     // Each with the search that has come to it, and from whom.
-    let mut reached: Vec<_> = first.into_iter().map(|at| (at as ProcNo, search, None)).collect();
+    let mut reached: Vec<_> =
+        first.into_iter().map(|(at, search)| (at as ProcNo, search, None)).collect();
     let mut next = 0;
     while let Some(&(at, search, from)) = reached.get(next) {
         next += 1;
@@ -118,7 +124,7 @@ fn meet(search: Search, waiter: ProcNo, proxy: &Seen, all: &[Seen]) {
 /// Goes on where a process of this node waits for other nodes.
 fn follow_elsewhere(search: Search, at: usize) {
     match shmem::row_locks(|locks| locks.found(at, search)) {
-        Found::Deadlock => proc::wake(at as ProcNo),
+        Found::Deadlock | Found::GoesFirst => proc::wake(at as ProcNo),
         Found::Wait(nodes, next) => send(nodes, next),
         Found::Enough => {}
         Found::NoWait if super::advisory::found(at, search) || search.hops == 0 => {}

@@ -103,7 +103,7 @@ impl Wait {
             let (standing, request) =
                 shmem::row_locks(|locks| (locks.look(me, others), locks.request(me)));
             if let Some(request) = request.filter(|request| *request != self.request) {
-                // Somebody has passed it.
+                // Somebody has passed it, or it goes first.
                 (self.request, self.ask) = (request, proc::now());
             }
             let is_taken = match standing {
@@ -242,7 +242,7 @@ pub fn take(from: NodeId, message: LockMessage) {
             }
         }
         LockMessage::Chase(search, request) => {
-            deadlocks::follow(search, shmem::row_locks(|locks| locks.followed(&request)));
+            deadlocks::follow_each(shmem::row_locks(|locks| locks.chased(search, &request)));
         }
         LockMessage::ChaseApply(search, gid) => deadlocks::follow_apply(search, &gid),
         LockMessage::ChaseSteps(search) => {

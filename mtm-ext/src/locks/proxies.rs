@@ -56,24 +56,51 @@ pub fn have(table: pg_sys::Oid) -> bool {
         .any(|one| xact::tables_locked_by(one.at, one.pid).iter().any(|(had, _)| *had == table))
 }
 
+/// The table that the process in this slot waits for, if it is a locker that has left the line, or its proxy.
+fn first_at(waiter: ProcNo) -> Option<u32> {
+    let table = lockwait::awaited_relation(waiter)?;
+    shmem::row_locks(|locks| locks.goes_first_at(waiter as usize, table)).then_some(table)
+}
+
+/// Whether the process in this slot is a locker that has gone before this proxy already, at the table for which it waits
+/// again. The server lets who has a table go before those who wait for him, but here it sees two holders.
+fn has_passed(waiter: ProcNo, one: &Seen) -> bool {
+    let table = lockwait::awaited_relation(waiter).filter(|table| one.proxy.is_tentative(*table));
+    if table.is_none() || !shmem::row_locks(|locks| locks.is_locker(waiter as usize)) {
+        return false;
+    }
+    let modes = |at, pid| {
+        let all = xact::tables_locked_by(at, pid).into_iter();
+        all.filter(|(had, _)| Some(had.to_u32()) == table).map(|(_, mode)| mode)
+    };
+    let own = modes(waiter, proc::pid_of(waiter));
+    let kept_out = own.fold(0, |all, mode| all | lockwait::conflicts_of(mode));
+    kept_out != 0 && modes(one.at, one.pid).any(|mode| kept_out & 1 << mode != 0)
+}
+
 /// The pids of those proxies that the process in this slot does not wait for. Lockers of one node are put in order there.
 pub fn passed_by(waiter: ProcNo, all: &[Seen]) -> Vec<i32> {
     let origin = |one: &Seen| one.proxy.locker.ticket.node;
     let own = all.iter().find(|one| one.at == waiter).map(origin);
     // The leader of a parallel query has the table already, and waits for its workers unseen.
     let passes_all = is_of_nodes(waiter) || lockwait::is_parallel_worker(waiter);
-    let passes = |one: &&Seen| own.map_or(passes_all, |own| own == origin(one));
+    let first = first_at(waiter);
+    let passes = |one: &&Seen| {
+        own.map_or(passes_all, |own| own == origin(one))
+            || first.is_some_and(|table| one.proxy.is_tentative(table))
+            || has_passed(waiter, one)
+    };
     all.iter().filter(passes).map(|one| one.pid).collect()
 }
 
 /// Lets the process in this slot through if it waits for nobody but proxies that it passes. Who works for the cluster
-/// does not stand in line behind this node's lockers either.
+/// or goes first does not stand in line behind this node's lockers either.
 pub fn let_through(waiter: ProcNo, all: &[Seen]) -> bool {
     let Some(table) = lockwait::awaited_relation(waiter).filter(|_| are_there()) else {
         return false;
     };
     let pid = |at: usize| proc::pid_of(at as ProcNo);
-    let lockers = match is_of_nodes(waiter) {
+    let lockers = match is_of_nodes(waiter) || first_at(waiter).is_some() {
         true => shmem::row_locks(|locks| locks.lockers().map(pid).collect()),
         false => Vec::new(),
     };

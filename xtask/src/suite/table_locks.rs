@@ -24,6 +24,7 @@ checks!("table_locks":
     lockers_that_share_go_before_later_writers,
     a_commit_waits_for_nobody_in_line,
     who_only_stands_in_line_makes_no_deadlock,
+    a_locker_leaves_the_line_in_a_circle,
     statements_wait_at_parents_and_views,
     a_view_is_locked_with_its_tables,
     partitions_lock_both_ends_of_foreign_keys,
@@ -555,4 +556,32 @@ fn who_only_stands_in_line_makes_no_deadlock(a: &Arena) -> Result<()> {
         Ok(read?.map(drop)?)
     })??;
     a.expect("SELECT v FROM tl_queue_rows WHERE id = 1", "2")
+}
+
+/// A change waits for the table's user, that one for a row, and its holder wants a lock that goes with the user's.
+fn a_locker_leaves_the_line_in_a_circle(a: &Arena) -> Result<()> {
+    table(a, "tl_passed")?;
+    table(a, "tl_passed_row")?;
+    let row = "UPDATE tl_passed_row SET v = v + 1 WHERE id = 1";
+    let (reads, shares) = ("SELECT FROM tl_passed", "LOCK tl_passed IN SHARE MODE");
+    // The change waits for its proxy, for its own server, and for another locker.
+    for (round, (node, uses)) in [(2, reads), (3, reads), (2, shares)].into_iter().enumerate() {
+        let (last, user, changer) = (a.on(1)?, a.on(node)?, a.on(3)?);
+        last.run(&format!("BEGIN; SET LOCAL deadlock_timeout = '20ms'; {row}"))?;
+        user.run(&format!("BEGIN; {uses}"))?;
+        while_waits(a, node, &user, &format!("{row}; COMMIT"), || {
+            while_waits(
+                a,
+                3,
+                &changer,
+                &format!("ALTER TABLE tl_passed ADD w{round} int"),
+                || {
+                    last.run(&format!("CREATE INDEX tl_passed{round} ON tl_passed(v)"))?;
+                    commit(&last)
+                },
+            )??;
+            Ok(())
+        })??;
+    }
+    a.expect("SELECT count(w0 + w1 + w2), (SELECT sum(v) FROM tl_passed_row) FROM tl_passed", "0,6")
 }

@@ -83,7 +83,9 @@ impl Request {
         w.u8(self.strength as u8);
         w.u8(self.purpose as u8);
         Strength::encode(self.has, w);
-        w.u8(u8::from(self.is_batch) | u8::from(self.has_spans) << 1);
+        w.u8(u8::from(self.is_batch)
+            | u8::from(self.has_spans) << 1
+            | u8::from(self.goes_first) << 2);
     }
 
     fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -98,9 +100,9 @@ impl Request {
         let purpose = *purposes.get(usize::from(r.u8()?)).ok_or(unknown)?;
         let has = Strength::decode(r)?;
         let unknown = r.error(DecodeErrorKind::Unknown("kind of a request"));
-        let flags = Some(r.u8()?).filter(|flags| *flags < 4).ok_or(unknown)?;
-        let (is_batch, has_spans) = (flags & 1 != 0, flags & 2 != 0);
-        Ok(Self { ticket, row, strength, purpose, has, has_spans, is_batch })
+        let flags = Some(r.u8()?).filter(|flags| *flags < 8).ok_or(unknown)?;
+        let (is_batch, has_spans, goes_first) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
+        Ok(Self { ticket, row, strength, purpose, has, has_spans, is_batch, goes_first })
     }
 }
 

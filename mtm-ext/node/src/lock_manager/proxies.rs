@@ -8,6 +8,7 @@
 //! and a circle through it would be ended by letting somebody go first. So it is here: *soft* searches look for these
 //! circles, and others end at a tentative lock. Nor is a circle a deadlock in which somebody only stands in line.
 
+use super::line::Statement;
 use super::{Found, LockManager, LockMessage, MOST_HOPS, Passed, Search, Searches, Ticket};
 use mtm_core::{Gid, NodeSet};
 
@@ -17,6 +18,21 @@ const SOFT: u64 = u64::MAX;
 /// may lose against its locker, and who goes past a waiter risks nothing.
 const IN_LINE: u64 = SOFT - 1;
 
+impl Search {
+    /// The one that goes on behind the process with this ticket, which only stands in line.
+    pub(crate) const fn in_line(self, waiter: Ticket) -> Self {
+        match self.victim.clock {
+            IN_LINE => self,
+            _ => Self { victim: Ticket { clock: IN_LINE, ..waiter }, hops: MOST_HOPS, ..self },
+        }
+    }
+
+    /// Whether it has begun so at that process.
+    pub(crate) fn is_in_line_for(self, waiter: Ticket) -> bool {
+        self.victim == Ticket { clock: IN_LINE, ..waiter }
+    }
+}
+
 /// A locker, as its proxies know it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Locker {
@@ -24,6 +40,8 @@ pub struct Locker {
     pub ticket: Ticket,
     /// It has not used the tables that it waits for, so others can lock them before it.
     pub steps_back: bool,
+    /// Its statement passes the tentative locks of others, and has none itself.
+    pub goes_first: bool,
 }
 
 /// A process that has locks of tables, or waits for them, for another node's transaction.
@@ -46,7 +64,7 @@ impl Proxy {
     /// Whether its lock of this table is tentative.
     #[must_use]
     pub const fn is_tentative(&self, table: u32) -> bool {
-        self.tentative & table_bit(table) != 0
+        !self.locker.goes_first && self.tentative & table_bit(table) != 0
     }
 }
 
@@ -69,7 +87,8 @@ pub(super) struct Part {
     /// The name of its transaction as a locker, and where that has proxies.
     locker: Option<(Ticket, NodeSet)>,
     awaits: Option<Awaits>,
-    proxy: Option<Proxy>,
+    pub(super) statement: Option<Statement>,
+    pub(super) proxy: Option<Proxy>,
 }
 
 /// A locker waits until its proxies have their locks.
@@ -92,7 +111,7 @@ pub enum Awaiting {
 }
 
 impl Part {
-    pub(super) const NONE: Self = Self { locker: None, awaits: None, proxy: None };
+    pub(super) const NONE: Self = Self { locker: None, awaits: None, statement: None, proxy: None };
 
     /// A search has come to a process that waits for no row.
     pub(super) fn found(&mut self, search: Search) -> Found {
@@ -120,10 +139,7 @@ impl LockManager<'_> {
     /// which is to go first.
     pub fn found_in_line(&self, at: usize, search: Search) -> Option<Search> {
         let own = Ticket { clock: IN_LINE, node: self.me, place: at as u32 };
-        if search.victim.clock != IN_LINE {
-            return Some(Search { victim: own, hops: MOST_HOPS, ..search });
-        }
-        (search.victim != own).then_some(search)
+        (!search.is_in_line_for(own)).then(|| search.in_line(own))
     }
 }
 
@@ -165,12 +181,17 @@ impl LockManager<'_> {
     pub fn end_locking(&mut self, at: usize) {
         let part = &mut self.places[at].tables;
         self.shared.table_locks -= u32::from(part.locker.take().is_some());
-        part.awaits = None;
+        (part.awaits, part.statement) = (None, None);
+    }
+
+    /// Whether the process at `at` is a locker.
+    pub fn is_locker(&self, at: usize) -> bool {
+        self.places.get(at).is_some_and(|place| place.tables.locker.is_some())
     }
 
     /// The places of all lockers.
     pub fn lockers(&self) -> impl Iterator<Item = usize> {
-        (0..self.places.len()).filter(|at| self.places[*at].tables.locker.is_some())
+        (0..self.places.len()).filter(|at| self.is_locker(*at))
     }
 
     /// The process of the locker with this name, unless its transaction has ended.
@@ -196,6 +217,10 @@ impl LockManager<'_> {
         let (commits, heir, searches) = (None, None, Searches::NONE);
         let fresh = Proxy { locker, tentative: 0, commits, heir, is_relieved: false, searches };
         let proxy = proxy.get_or_insert(fresh);
+        if proxy.locker.goes_first {
+            // They stay firm when a statement within that one locks more.
+            proxy.tentative = 0;
+        }
         proxy.locker = locker;
         proxy
     }

@@ -148,12 +148,15 @@ pub struct Request {
     pub has_spans: bool,
     /// Whether it wants to borrow other rows of the table, too.
     pub is_batch: bool,
+    /// Whether it is for a table, and passes the lockers who only stand in line: they wait for its transaction.
+    pub goes_first: bool,
 }
 
 impl Request {
     /// Whether another request waits for this one. Not if it keeps this one waiting in any case.
     pub(super) fn comes_before(&self, other: &Self) -> bool {
         self.ticket < other.ticket
+            && (self.goes_first || !other.goes_first)
             && match self.purpose {
                 // Or it would never get its turn at a row that is changed all the time.
                 Purpose::Check => other.purpose == Purpose::Change,

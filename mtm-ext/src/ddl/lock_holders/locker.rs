@@ -14,7 +14,7 @@ use crate::pg::{lockwait, proc, shmem, timeouts};
 use crate::report;
 use core::cell::{Cell, RefCell};
 use mtm_core::{Gid, Instant};
-use mtm_node::lock_manager::{Awaiting, Locker, Purpose, Row, Strength};
+use mtm_node::lock_manager::{Awaiting, Locker, Purpose, Row, Strength, Used};
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
 use std::collections::HashMap;
@@ -68,9 +68,7 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
     }
     let places: Vec<(Place, bool)> =
         tables.iter().map(|table| (place(table.oid, table.mode), table.may_lock)).collect();
-    let modes = 1..=pg_sys::AccessExclusiveLock.cast_signed();
-    let steps_back =
-        !tables.iter().any(|one| modes.clone().any(|mode| lockwait::holds(one.oid, mode)));
+    let used = used(&tables);
     let mut since_waits = None;
     LOCKS.set(true);
     loop {
@@ -86,11 +84,18 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
                 LINKS.with_borrow_mut(|links| links.add(node, conn));
             }
         }
-        let (ticket, since) = shmem::row_locks(|locks| locks.begin_locking(me(), members));
+        let (ticket, since) = shmem::row_locks(|locks| {
+            locks.begin_statement(me(), tables.iter().map(|table| table.oid.to_u32()), used);
+            locks.begin_locking(me(), members)
+        });
         exclude_lockers(&places, policy);
-        shmem::row_locks(|locks| locks.await_proxies(me(), Some(since)));
+        let goes_first = shmem::row_locks(|locks| {
+            locks.await_proxies(me(), Some(since));
+            locks.goes_first(me())
+        });
         TENTATIVE.set(true);
-        let (locker, waits) = (Locker { ticket, steps_back }, policy == Policy::Wait);
+        let locker = Locker { ticket, steps_back: used == Used::Not, goes_first };
+        let waits = policy == Policy::Wait;
         let has_all = places.chunks(MOST_TABLES).all(|some| {
             send(&Order::Lock(Lock { locker, number, waits, tables: some.to_vec() }));
             await_answers(&mut since_waits, &some[0].0)
@@ -105,6 +110,16 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
         }
         release(|statement| statement.number == number);
         (callbacks().free_rows)(had);
+    }
+}
+
+/// What this transaction has done with them, by its locks on this node.
+fn used(tables: &[Table]) -> Used {
+    let is_had = |mode: &u32| tables.iter().any(|one| lockwait::holds(one.oid, mode.cast_signed()));
+    match (1..=pg_sys::AccessExclusiveLock).rfind(is_had) {
+        None => Used::Not,
+        Some(pg_sys::AccessShareLock | pg_sys::RowShareLock) => Used::Read,
+        Some(_) => Used::Written,
     }
 }
 
@@ -198,7 +213,10 @@ fn release(is_first: impl Fn(&Statement) -> bool) {
             held.entry(*table).or_default().retain(|(number, _)| *number < from);
         }
     });
-    shmem::row_locks(|locks| locks.await_proxies(me(), None));
+    shmem::row_locks(|locks| {
+        locks.await_proxies(me(), None);
+        locks.end_statement(me());
+    });
     send(&Order::Release(from));
     await_release();
 }
@@ -217,6 +235,7 @@ fn await_release() {
 /// A statement of this session's user has run.
 pub(in crate::ddl) fn statement_ended() {
     if TENTATIVE.replace(false) {
+        shmem::row_locks(|locks| locks.end_statement(me()));
         send(&Order::Firm);
     }
 }

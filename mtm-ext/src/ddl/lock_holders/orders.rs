@@ -66,6 +66,7 @@ impl Order {
                 w.u8(b'l');
                 locker.ticket.encode(&mut w);
                 w.u8(u8::from(locker.steps_back));
+                w.u8(u8::from(locker.goes_first));
                 w.u64(*number);
                 w.u8(u8::from(*waits));
                 w.u32(tables.len() as u32);
@@ -92,7 +93,11 @@ impl Order {
         let unknown = r.error(DecodeErrorKind::Unknown("order for a proxy"));
         let order = match r.u8()? {
             b'l' => {
-                let locker = Locker { ticket: Ticket::decode(&mut r)?, steps_back: r.u8()? != 0 };
+                let locker = Locker {
+                    ticket: Ticket::decode(&mut r)?,
+                    steps_back: r.u8()? != 0,
+                    goes_first: r.u8()? != 0,
+                };
                 let (number, waits, mut tables) = (r.u64()?, r.u8()? != 0, Vec::new());
                 for _ in 0..r.u32()? {
                     tables.push((Place::decode(&mut r)?, r.u8()? != 0));
@@ -117,7 +122,11 @@ mod tests {
     #[test]
     fn orders_round_trip_and_damaged_ones_do_not_panic() {
         let node = NodeId::new(2).unwrap();
-        let locker = Locker { ticket: Ticket { clock: 5, node, place: 9 }, steps_back: true };
+        let locker = Locker {
+            ticket: Ticket { clock: 5, node, place: 9 },
+            steps_back: true,
+            goes_first: false,
+        };
         let place = Place { schema: b"public".to_vec(), name: b"a b".to_vec(), mode: 8 };
         let lock = Lock { locker, number: 3, waits: false, tables: vec![(place, true)] };
         let gid = Gid { origin: node, xid: Xid(7), generation: GenNum(2) };

@@ -1,0 +1,101 @@
+//! A locker goes before others who wait for the same table, if these wait for it (specs/adr/0315).
+//!
+//! Lockers of different nodes stand in line by a row for the table. The first one has that row while it still waits for
+//! the table's users, so a circle through the row may be one that a server ends by putting its line in another order.
+//! Who finds such a circle takes the row beside the other, who keeps it and so his place.
+//!
+//! The servers keep the two apart: the proxies of who goes first are firm from the start, so the other one cannot pass
+//! them on his own node. If he has the table there already, they wait for him. Nobody passes who goes first, so a circle
+//! that is left is a deadlock.
+
+use super::{Found, Lock, LockManager, Request, Search, Strength, table_bit};
+
+/// What a transaction has done with the tables that it is about to lock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Used {
+    /// Nothing.
+    Not,
+    /// It has read one, or locked rows there.
+    Read,
+    /// More than that.
+    Written,
+}
+
+/// The running statement of a locker.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Statement {
+    /// How many rows its transaction had before it.
+    had: u32,
+    /// The [`table_bit`]s of what it locks.
+    tables: u64,
+    used: Used,
+    goes_first: bool,
+}
+
+impl LockManager<'_> {
+    /// A statement of the locker at `at` is about to ask for the rows that stand for these tables.
+    pub fn begin_statement(&mut self, at: usize, tables: impl Iterator<Item = u32>, used: Used) {
+        let (had, tables) = (self.count(at), tables.fold(0, |all, one| all | table_bit(one)));
+        self.places[at].tables.statement = Some(Statement { had, tables, used, goes_first: false });
+    }
+
+    /// It has ended, or is rolled back.
+    pub fn end_statement(&mut self, at: usize) {
+        self.places[at].tables.statement = None;
+    }
+
+    /// Whether it has left the line. That counts for all its tables, or each partition would need a search.
+    pub fn goes_first(&self, at: usize) -> bool {
+        self.places[at].tables.statement.is_some_and(|statement| statement.goes_first)
+    }
+
+    /// Whether the process at `at` is such a locker or its proxy, and passes tentative locks of this table.
+    pub fn goes_first_at(&self, at: usize, table: u32) -> bool {
+        let is_its = |one: Statement| one.goes_first && one.tables & table_bit(table) != 0;
+        self.places.get(at).is_some_and(|place| {
+            place.tables.statement.is_some_and(is_its)
+                || place.tables.proxy.is_some_and(|proxy| proxy.locker.goes_first)
+        })
+    }
+
+    /// Whether this lock is no more than a place in a line that the request has left.
+    pub(super) fn lets_pass(&self, lock: &Lock, request: &Request) -> bool {
+        let at = lock.place as usize;
+        let is_passed = |statement: Statement| {
+            // A deadlock with what he has done already is not to be found a search later.
+            let is_in_the_way = match statement.used {
+                Used::Not => false,
+                Used::Read => request.strength == Strength::Update,
+                Used::Written => true,
+            };
+            let new = self.count(at).saturating_sub(statement.had) as usize;
+            !statement.goes_first
+                && !is_in_the_way
+                && self.locks_of(at).take(new).any(|one| core::ptr::eq(one, lock))
+        };
+        request.goes_first && self.places[at].tables.statement.is_some_and(is_passed)
+    }
+
+    /// Those who are [`Self::followed`], each with the search that goes on there: nobody gives way for whom the request
+    /// could pass.
+    pub fn chased(&self, search: Search, request: &Request) -> Vec<(usize, Search)> {
+        let firm = self.followed(&Request { goes_first: request.row.is_whole(), ..*request });
+        let line = self.followed(request).into_iter().filter(|at| !firm.contains(at));
+        let line = line.map(|at| (at, search.in_line(request.ticket)));
+        firm.iter().map(|at| (*at, search)).chain(line).collect()
+    }
+
+    /// The search for the process at `at`, which stands in line, has come round.
+    pub(super) fn leave_line(&mut self, at: usize) -> Found {
+        let place = &mut self.places[at];
+        let stands = |request: Request| request.row.is_whole() && !request.goes_first;
+        let wanted = place.wanted.filter(|one| stands(one.request) && !one.searches.deadlock);
+        let Some(wanted) = wanted else { return Found::Enough };
+        if let Some(statement) = &mut place.tables.statement {
+            statement.goes_first = true;
+        }
+        // By their new tickets those who go first stand in a line of their own.
+        self.renew(Request { goes_first: true, ..wanted.request }, wanted.others);
+        Found::GoesFirst
+    }
+}

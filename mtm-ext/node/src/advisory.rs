@@ -18,6 +18,9 @@
 //! 5. What a transaction has locked stays so until its commit can be seen on all nodes: whoever gets the lock
 //!    there finds what it has written.
 //!
+//! Who wants to share a lock goes before those who want it alone, if these wait for him. What they were granted is void
+//! then, and they ask again.
+//!
 //! Messages may be lost, doubled, late and out of order: a grant counts for one ticket in one generation.
 
 mod message;
@@ -66,6 +69,8 @@ pub struct Request {
     pub mode: Mode,
     /// It has it shared already, and keeps that whatever is answered.
     pub shares: bool,
+    /// It wants to share it, and those before it in line wait for its session.
+    pub goes_first: bool,
 }
 
 impl Request {
@@ -99,6 +104,8 @@ struct Wish {
     busy: NodeSet,
     /// All have granted it.
     granted: bool,
+    /// After that somebody has gone before it: what it gets from its own server does not count.
+    is_passed: bool,
     /// Somebody may grant it now who did not.
     ask: bool,
     searches: Searches,
@@ -231,12 +238,13 @@ impl AdvisoryLocks<'_> {
         self.shared.clock = now.0.max(self.shared.clock + 1);
         let ticket = Ticket { clock: self.shared.clock, node: self.me, place: at as u32 };
         self.places[at].wish = Some(Wish {
-            request: Request { ticket, key, mode, shares },
+            request: Request { ticket, key, mode, shares, goes_first: false },
             tries,
             generation: None,
             missing: NodeSet::EMPTY,
             busy: NodeSet::EMPTY,
             granted: false,
+            is_passed: false,
             ask: false,
             searches: Searches::NONE,
         });
@@ -281,9 +289,10 @@ impl AdvisoryLocks<'_> {
         end
     }
 
-    /// The process at `at` has taken what it was granted, or wants it no more.
-    pub fn done(&mut self, at: usize) {
-        self.places[at].wish = None;
+    /// The process at `at` has taken what it was granted, or wants it no more. `false` if it was passed meanwhile:
+    /// then it must give the lock back, and want it again.
+    pub fn done(&mut self, at: usize) -> bool {
+        self.places[at].wish.take().is_none_or(|wish| !wish.is_passed)
     }
 
     /// The transaction of the process at `at` is about to release these locks.
@@ -325,8 +334,25 @@ impl AdvisoryLocks<'_> {
             let first = wish.granted
                 || mine.ticket < request.ticket
                     && !(request.shares && mine.mode == Mode::Exclusive);
-            (first && request.meets(mine.key, mine.mode)).then_some((at, !wish.tries))
+            let counts = first && !(wish.is_passed && request.goes_first);
+            (counts && request.meets(mine.key, mine.mode)).then_some((at, !wish.tries))
         })
+    }
+
+    /// Puts the wishes that are in the way of a request behind it, in their order.
+    fn let_pass(&mut self, request: &Request) {
+        let mut passed: Vec<usize> = self.in_the_way(request).map(|(at, _)| at).collect();
+        passed.sort_unstable_by_key(|at| self.places[*at].wish.map(|wish| wish.request.ticket));
+        for at in passed {
+            let Some(wish) = &mut self.places[at].wish else { continue };
+            if wish.granted {
+                // It may be waiting in its server, and can do nothing until that ends.
+                wish.is_passed = true;
+            } else {
+                self.shared.clock = self.shared.clock.saturating_add(1);
+                (wish.request.ticket.clock, wish.generation) = (self.shared.clock, None);
+            }
+        }
     }
 
     /// Another node asks for a lock in this generation.
@@ -336,6 +362,9 @@ impl AdvisoryLocks<'_> {
         let same = generation == view.generation && view.others.contains(from);
         if !self.is_current(view) || !same {
             return Answer::Later;
+        }
+        if request.goes_first {
+            self.let_pass(request);
         }
         let (mut taken, mut waits) = (false, false);
         for (_, for_long) in self.in_the_way(request) {
@@ -390,15 +419,24 @@ impl AdvisoryLocks<'_> {
         Some((wish.missing, AdvisoryMessage::Chase(search, wish.request)))
     }
 
-    /// Processes whose wishes keep a request waiting.
-    pub fn followed(&self, request: &Request) -> Vec<usize> {
-        self.in_the_way(request).map(|(at, _)| at).collect()
+    /// Processes whose wishes keep a request waiting, each with the search that goes on there. Who wants the lock alone
+    /// would gain nothing by passing them: he has to wait for the same holders.
+    pub fn chased(&self, search: Search, request: &Request) -> Vec<(usize, Search)> {
+        let search = match request.mode {
+            Mode::Shared => search.in_line(request.ticket),
+            Mode::Exclusive => search,
+        };
+        self.in_the_way(request).map(|(at, _)| (at, search)).collect()
     }
 
     /// A search has come to the process at `at`, for which the searcher waits in the end.
     pub fn found(&mut self, at: usize, search: Search) -> Found<AdvisoryMessage> {
         let wish = self.places.get_mut(at).and_then(|place| place.wish.as_mut());
         let Some(wish) = wish.filter(|wish| !wish.granted) else { return Found::NoWait };
+        if wish.request.mode == Mode::Shared && search.is_in_line_for(wish.request.ticket) {
+            (wish.request.goes_first, wish.ask) = (true, true);
+            return Found::GoesFirst;
+        }
         match wish.searches.pass(wish.request.ticket, search) {
             Passed::Deadlock => Found::Deadlock,
             Passed::Enough => Found::Enough,

@@ -321,7 +321,8 @@ mod tests {
         let ticket = Ticket { clock: xid.0, node: origin, place: generation.0 as u32 };
         let key = Key { high: xid.0 as u32, low: generation.0 as u32, pair: xid.0 % 2 == 0 };
         let mode = if xid.0 % 3 == 0 { Mode::Shared } else { Mode::Exclusive };
-        let request = advisory::Request { ticket, key, mode, shares: generation.0 % 2 == 0 };
+        let (shares, goes_first) = (generation.0 % 2 == 0, generation.0 % 3 == 0);
+        let request = advisory::Request { ticket, key, mode, shares, goes_first };
         match parts.num.0 % 5 {
             0 => AdvisoryMessage::Ask(request, generation),
             1 => AdvisoryMessage::Granted(ticket, generation),

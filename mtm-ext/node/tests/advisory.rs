@@ -65,6 +65,8 @@ struct World {
     /// Who has a lock keeps it.
     keeps: bool,
     deadlocks: u32,
+    went_first: u32,
+    given_back: u32,
     taken: u32,
     refused: u32,
 }
@@ -110,6 +112,8 @@ impl World {
             lossy: seed % 2 == 1,
             keeps: false,
             deadlocks: 0,
+            went_first: 0,
+            given_back: 0,
             taken: 0,
             refused: 0,
         }
@@ -206,15 +210,18 @@ impl World {
     }
 
     fn chase(&mut self, to: usize, search: Search, request: &Request) {
-        let mut all = self.locks(to).followed(request);
-        all.extend(self.holders(to, (request.key, request.mode)));
-        let behind: Vec<_> = all.iter().flat_map(|at| self.chain(to, *at)).collect();
-        all.extend(behind);
-        all.sort_unstable();
+        let mut all = self.locks(to).chased(search, request);
+        all.extend(self.holders(to, (request.key, request.mode)).iter().map(|at| (*at, search)));
+        for (at, search) in all.clone() {
+            all.extend(self.chain(to, at).iter().map(|at| (*at, search)));
+        }
+        all.sort_unstable_by_key(|(at, search)| (*at, search.victim));
         all.dedup();
-        for at in all {
-            if let Found::Wait(nodes, next) = self.locks(to).found(at, search) {
-                self.send(to, nodes, next);
+        for (at, search) in all {
+            match self.locks(to).found(at, search) {
+                Found::Wait(nodes, next) => self.send(to, nodes, next),
+                Found::GoesFirst => self.went_first += 1,
+                _ => {}
             }
         }
     }
@@ -331,6 +338,10 @@ impl World {
             }
             return;
         }
+        if !self.locks(node).done(at) {
+            self.given_back += 1;
+            return self.wish(node, at);
+        }
         let works = if self.keeps { u64::MAX } else { self.now + 1 + self.rng.below(20_000) };
         let here = &mut self.nodes[node];
         let client = &mut here.clients[at];
@@ -338,7 +349,6 @@ impl World {
         client.has.push(wanted);
         client.doing = Doing::Works(works);
         let serves = !here.out && here.life == client.life;
-        self.locks(node).done(at);
         if !serves {
             self.refused += 1;
             return self.end(node, at, false);
@@ -449,13 +459,16 @@ impl World {
 
 #[test]
 fn no_lock_is_taken_on_two_nodes_and_nobody_waits_for_ever() {
-    let (mut deadlocks, mut taken) = (0, 0);
+    let (mut deadlocks, mut taken, mut went_first, mut given_back) = (0, 0, 0, 0);
     for seed in 0..300 {
         let mut world = World::new(seed, 2 + seed as usize % 3, 20, 0);
         world.run();
         deadlocks += world.deadlocks;
         taken += world.taken;
+        went_first += world.went_first;
+        given_back += world.given_back;
     }
+    assert!(went_first > 10 && given_back > 10, "{went_first} went first, {given_back} gave back");
     assert!(deadlocks > 10 && taken > 10_000, "{deadlocks} deadlocks, {taken} locks");
 }
 

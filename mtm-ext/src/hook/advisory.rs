@@ -67,12 +67,12 @@ pub fn lock(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
             return false;
         }
         let got = advisory::take(key, mode, span, waits);
-        gives_up();
+        let counts = gives_up();
         if !got {
             return false;
         }
         // If the others went on without this node meanwhile, they know nothing of this lock.
-        if access::serves() == (true, before) {
+        if counts && access::serves() == (true, before) {
             return true;
         }
         advisory::give_back(key, mode, span);
@@ -146,11 +146,9 @@ fn send(nodes: NodeSet, message: AdvisoryMessage) {
     }
 }
 
-/// This session wants no lock any more, or has taken it.
-pub(super) fn gives_up() {
-    if WISHES.replace(false) {
-        shmem::advisory(|locks| locks.done(proc::my_procno() as usize));
-    }
+/// This session wants no lock any more, or has taken it; `false` if a session of another node has gone before it.
+pub(super) fn gives_up() -> bool {
+    !WISHES.replace(false) || shmem::advisory(|locks| locks.done(proc::my_procno() as usize))
 }
 
 /// The session's transaction is about to release its locks.
@@ -215,9 +213,9 @@ pub fn take(from: NodeId, message: AdvisoryMessage) {
             woken.into_iter().for_each(|at| proc::wake(at as proc::ProcNo));
         }
         AdvisoryMessage::Chase(search, request) => {
-            let (mut blockers, _) = holders(&request);
-            blockers.extend(shmem::advisory(|locks| locks.followed(&request)));
-            super::deadlocks::follow(search, blockers);
+            let holders = holders(&request).0.into_iter().map(|at| (at, search));
+            let line = shmem::advisory(|locks| locks.chased(search, &request));
+            super::deadlocks::follow_each(holders.chain(line).collect());
         }
     }
 }

@@ -19,6 +19,7 @@ checks!("advisory":
     calls_outside_of_queries,
     timeouts_and_cancel_end_the_wait,
     one_of_a_deadlock_gives_way,
+    who_shares_leaves_the_line_in_a_circle,
     of_many_who_try_one_gets_it,
     migrations_run_once,
     killed_session_frees_its_locks,
@@ -365,4 +366,41 @@ fn prepared_before_the_cluster(a: &Arena) -> Result<()> {
     ensure!(plan.contains("mtm.advisory_lock"), "the lock stays on its node: {plan}");
     drop((admin, driver));
     cluster.destroy()
+}
+
+/// He stands behind somebody who wants the lock alone, while its holder waits for him.
+fn who_shares_leaves_the_line_in_a_circle(a: &Arena) -> Result<()> {
+    let (shared, other) =
+        ("SELECT pg_advisory_xact_lock_shared(7321)", "SELECT pg_advisory_xact_lock(7322)");
+    // The holder is waited for from another node, and on his own.
+    for node in [3, 2] {
+        let (last, holder, alone) = (a.on(1)?, a.on(2)?, a.on(node)?);
+        last.run(&format!("BEGIN; SET LOCAL deadlock_timeout = '20ms'; {other}"))?;
+        holder.run(&format!("BEGIN; {shared}"))?;
+        let (backend, held) = (alone.backend()?, holder.backend()?);
+        while_waits(a, node, &alone, "SELECT pg_advisory_xact_lock(7321)", || {
+            until("there is a line", Duration::from_secs(20), || {
+                Ok((a.ask(1, "SELECT pg_try_advisory_xact_lock_shared(7321)")? == "f")
+                    .then_some(()))
+            })?;
+            let cancel = holder.canceller();
+            let passed = while_waits(a, 2, &holder, other, || {
+                last.run(shared)?;
+                cancel.cancel()
+            });
+            holder.run("ROLLBACK")?;
+            drop(passed?);
+            // Now only he who has passed is in the way.
+            let asks = format!(
+                "SELECT wait_event = 'advisory' AND {held} <> ALL (pg_blocking_pids(pid))
+                 FROM pg_stat_activity WHERE pid = {backend}"
+            );
+            until("the other one waits for him", Duration::from_secs(20), || {
+                Ok((a.ask(node, &asks)? == "t").then_some(()))
+            })?;
+            last.run("COMMIT")?;
+            Ok(())
+        })??;
+    }
+    Ok(())
 }

@@ -25,7 +25,7 @@ impl Request {
         self.ticket.encode(w);
         w.u32(self.key.high);
         w.u32(self.key.low);
-        let bits = [self.key.pair, self.mode == Mode::Exclusive, self.shares];
+        let bits = [self.key.pair, self.mode == Mode::Exclusive, self.shares, self.goes_first];
         w.u8(bits.iter().rev().fold(0, |all, bit| all << 1 | u8::from(*bit)));
     }
 
@@ -34,12 +34,12 @@ impl Request {
         let (high, low) = (r.u32()?, r.u32()?);
         let unknown = r.error(DecodeErrorKind::Unknown("advisory lock"));
         let bits = r.u8()?;
-        if bits > 0b111 {
+        if bits > 0b1111 {
             return Err(unknown);
         }
         let mode = if bits & 0b10 == 0 { Mode::Shared } else { Mode::Exclusive };
         let key = Key { high, low, pair: bits & 1 != 0 };
-        Ok(Self { ticket, key, mode, shares: bits & 0b100 != 0 })
+        Ok(Self { ticket, key, mode, shares: bits & 0b100 != 0, goes_first: bits & 0b1000 != 0 })
     }
 }
 

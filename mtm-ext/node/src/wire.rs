@@ -296,7 +296,7 @@ mod tests {
         match (parts.which, xid.0 % 2) {
             (13, 0) => LockMessage::Ask(request),
             (13, _) if xid.0 % 5 == 0 => LockMessage::Gone(ticket),
-            (13, _) if xid.0 % 5 == 1 => LockMessage::StepBack(ticket),
+            (13, _) if xid.0 % 5 == 1 => LockMessage::StepBack(ticket, request),
             (13, _) => LockMessage::Busy(ticket, has),
             (14, 0) => {
                 let mut except = crate::lock_manager::Rows::NONE;

@@ -2,8 +2,8 @@
 
 use mtm_core::{Instant, NodeId, NodeSet, Rng};
 use mtm_node::lock_manager::{
-    Awaiting, Found, Lock, LockManager, LockMessage, Locker, Met, Place, Purpose, RESERVED, Row,
-    Search, Shared, Standing, Strength, Ticket, Used, Wish, table_bit,
+    Awaiting, Found, Lock, LockManager, LockMessage, Locker, Met, Place, Purpose, RESERVED,
+    Request, Row, Search, Shared, Standing, Strength, Ticket, Used, Wish, table_bit,
 };
 use std::collections::BTreeSet;
 
@@ -208,17 +208,23 @@ fn a_line_stays_as_it_is() {
 #[test]
 fn a_locker_is_known_until_its_transaction_ends() {
     let mut world = World::new();
+    let how = (Strength::Update, Purpose::Hold);
+    world.manager(0).want(1, Row::whole(1), how, NodeSet::EMPTY, Instant(1));
+    assert!(!world.locks_table(1, Strength::Update, Used::Not));
+    let request = world.manager(1).request(0).unwrap();
     let mut locks = world.manager(0);
     let (first, since) = locks.begin_locking(1, NodeSet::only(id(1)));
     assert_eq!(locks.begin_locking(1, NodeSet::only(id(1))).0, first);
-    assert_eq!(locks.asked_to_step_back(first), None, "it does not wait");
+    assert_eq!(locks.asked_to_step_back(first, &request), None, "it does not wait");
     locks.await_proxies(1, Some(since));
-    assert_eq!(locks.asked_to_step_back(first), Some(1));
+    let other = Request { row: Row::whole(2), ..request };
+    assert_eq!(locks.asked_to_step_back(first, &other), None, "it is not in the way");
+    assert_eq!(locks.asked_to_step_back(first, &request), Some(1));
     assert_eq!(locks.awaiting(1), Awaiting::StepsBack);
     locks.end_locking(1);
     let (second, since) = locks.begin_locking(1, NodeSet::only(id(1)));
     locks.await_proxies(1, Some(since));
-    assert_eq!((locks.locker(first), locks.asked_to_step_back(first)), (None, None));
+    assert_eq!((locks.locker(first), locks.asked_to_step_back(first, &request)), (None, None));
     assert_eq!((locks.locker(second), locks.awaiting(1)), (Some(1), Awaiting::Waits));
     assert_eq!(locks.locker(Ticket { place: u32::MAX, ..second }), None);
 }

@@ -90,7 +90,8 @@ impl Wait {
                 true if self.overtaken.contains(&locker.ticket) => {}
                 true => {
                     self.overtaken.push(locker.ticket);
-                    send(NodeSet::only(locker.ticket.node), LockMessage::StepBack(locker.ticket))
+                    let message = LockMessage::StepBack(locker.ticket, self.request);
+                    send(NodeSet::only(locker.ticket.node), message);
                 }
                 false => self.search = self.begun,
             }
@@ -262,8 +263,8 @@ pub fn take(from: NodeId, message: LockMessage) {
             let left = proxies::all().into_iter().filter(|one| one.proxy.locker.ticket == locker);
             left.for_each(|one| proc::terminate_pid(one.pid));
         }
-        LockMessage::StepBack(locker) => {
-            if let Some(at) = shmem::row_locks(|locks| locks.asked_to_step_back(locker)) {
+        LockMessage::StepBack(locker, request) => {
+            if let Some(at) = shmem::row_locks(|locks| locks.asked_to_step_back(locker, &request)) {
                 proc::wake(at as proc::ProcNo);
             }
         }

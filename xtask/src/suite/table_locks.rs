@@ -25,6 +25,7 @@ checks!("table_locks":
     a_commit_waits_for_nobody_in_line,
     who_only_stands_in_line_makes_no_deadlock,
     a_locker_leaves_the_line_in_a_circle,
+    a_locker_keeps_its_place_while_other_tables_are_locked,
     statements_wait_at_parents_and_views,
     a_view_is_locked_with_its_tables,
     partitions_lock_both_ends_of_foreign_keys,
@@ -584,4 +585,25 @@ fn a_locker_leaves_the_line_in_a_circle(a: &Arena) -> Result<()> {
         })??;
     }
     a.expect("SELECT count(w0 + w1 + w2), (SELECT sum(v) FROM tl_passed_row) FROM tl_passed", "0,6")
+}
+
+/// By the very transaction that it waits for.
+fn a_locker_keeps_its_place_while_other_tables_are_locked(a: &Arena) -> Result<()> {
+    table(a, "tl_place")?;
+    table(a, "tl_aside")?;
+    let (first, user, later) = (a.on(1)?, a.on(2)?, a.on(3)?);
+    user.run("BEGIN; SELECT FROM tl_place")?;
+    let has = "SELECT count(*) > 0 FROM pg_locks WHERE relation = 'tl_place'::regclass AND mode = 'AccessExclusiveLock'";
+    while_waits(a, 1, &first, "TRUNCATE tl_place", || {
+        until("the locker is in line", Duration::from_secs(20), || {
+            Ok((a.ask(2, has)? == "t" && a.ask(3, has)? == "t").then_some(()))
+        })?;
+        let rows = while_waits(a, 3, &later, "TABLE tl_place", || {
+            user.run("LOCK tl_aside")?;
+            commit(&user)
+        })??;
+        ensure!(rows.is_empty(), "a later reader went first");
+        Ok(())
+    })??;
+    Ok(())
 }

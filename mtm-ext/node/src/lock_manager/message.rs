@@ -41,8 +41,8 @@ pub enum LockMessage {
     ChaseLocker(Search, Ticket),
     /// The transaction of this locker has ended: a proxy that is still there has not heard of it.
     Gone(Ticket),
-    /// One of those whom this locker waits for wants to lock a table before it.
-    StepBack(Ticket),
+    /// One of those whom this locker waits for has this request for a table, and is not to wait for it.
+    StepBack(Ticket, Request),
 }
 
 impl Ticket {
@@ -171,9 +171,10 @@ impl LockMessage {
                 w.u8(b'o');
                 locker.encode(&mut w);
             }
-            Self::StepBack(locker) => {
+            Self::StepBack(locker, request) => {
                 w.u8(b'y');
                 locker.encode(&mut w);
+                request.encode(&mut w);
             }
         }
     }
@@ -200,7 +201,7 @@ impl LockMessage {
             b'u' => Self::ChaseUsers(Search::decode(&mut r)?, Ticket::decode(&mut r)?),
             b'l' => Self::ChaseLocker(Search::decode(&mut r)?, Ticket::decode(&mut r)?),
             b'o' => Self::Gone(Ticket::decode(&mut r)?),
-            b'y' => Self::StepBack(Ticket::decode(&mut r)?),
+            b'y' => Self::StepBack(Ticket::decode(&mut r)?, Request::decode(&mut r)?),
             _ => return Err(unknown),
         };
         r.finish()?;

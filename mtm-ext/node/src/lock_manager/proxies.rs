@@ -9,7 +9,9 @@
 //! circles, and others end at a tentative lock. Nor is a circle a deadlock in which somebody only stands in line.
 
 use super::line::Statement;
-use super::{Found, LockManager, LockMessage, MOST_HOPS, Passed, Search, Searches, Ticket};
+use super::{
+    Found, LockManager, LockMessage, MOST_HOPS, Passed, Request, Search, Searches, Ticket,
+};
 use mtm_core::{Gid, NodeSet};
 
 /// The clock of soft searches: nobody's ticket is later, so nobody ends them.
@@ -200,9 +202,10 @@ impl LockManager<'_> {
         (self.places.get(at)?.tables.locker?.0 == ticket).then_some(at)
     }
 
-    /// One of those whom it waits for wants to lock a table first. Returns the process to be woken.
-    pub fn asked_to_step_back(&mut self, ticket: Ticket) -> Option<usize> {
+    /// One of those whom it waits for wants to lock a table. Returns the process to be woken, if it is in the way of that.
+    pub fn asked_to_step_back(&mut self, ticket: Ticket, request: &Request) -> Option<usize> {
         let at = self.locker(ticket)?;
+        self.holders(request).find(|lock| lock.place as usize == at)?;
         self.places[at].tables.awaits.as_mut()?.is_to_step_back = true;
         Some(at)
     }

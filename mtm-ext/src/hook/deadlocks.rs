@@ -89,14 +89,14 @@ pub(super) fn follow_each(first: Vec<(usize, Search)>) {
 /// nothing else to wait for.
 fn awaited_by(search: Search, waiter: ProcNo, all: &[Seen]) -> Option<(Search, Vec<ProcNo>)> {
     let passed = proxies::passed_by(waiter, all);
-    let (table, before) = match lockwait::obstacle(waiter, &passed) {
+    let (lock, before) = match lockwait::obstacle(waiter, &passed) {
         Obstacle::Processes(blockers) => return Some((search, blockers)),
-        Obstacle::Line(table, before) => (table, before),
+        Obstacle::Line(lock, before) => (lock, before),
     };
     let Some(search) = shmem::row_locks(|locks| locks.found_in_line(waiter as usize, search))
     else {
         let overtaken: Vec<i32> = before.into_iter().map(proc::pid_of).collect();
-        lock_queue::pass(waiter, table, &passed, &overtaken);
+        lock_queue::pass_at(waiter, lock, &passed, &overtaken);
         return None;
     };
     Some((search, before))

@@ -16,12 +16,17 @@ struct Link {
 /// Gives the process in this slot the lock on `table` that it waits for, if processes with these pids have or want the
 /// table, and nobody has it in a way that conflicts but those that are `passed`. These must not use the table.
 pub fn pass(waiter: ProcNo, table: u32, passed: &[i32], overtaken: &[i32]) -> bool {
+    pass_at(waiter, tag_of(Oid::from(table)), passed, overtaken)
+}
+
+/// The same for any lock.
+pub fn pass_at(waiter: ProcNo, lock: pg_sys::LOCKTAG, passed: &[i32], overtaken: &[i32]) -> bool {
     let standing = |pid, _| match pid {
         _ if passed.contains(&pid) => Other::Passed,
         _ if overtaken.contains(&pid) => Other::Overtaken,
         _ => Other::Counts,
     };
-    grant(waiter, tag_of(Oid::from(table)), standing)
+    grant(waiter, lock, standing)
 }
 
 /// Gives the process in this slot the lock that it waits for, if only prepared transactions have it in a way that

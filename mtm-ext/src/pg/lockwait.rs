@@ -230,10 +230,10 @@ pub fn next_to(procno: ProcNo) -> Vec<ProcNo> {
 /// What keeps a process from its lock.
 #[derive(Debug)]
 pub enum Obstacle {
-    /// Those who have it; unless it is of a table of this database, also those who wait for it already.
+    /// Those who have it; unless it is of a table or a user's advisory lock in this database, also those who wait for it already.
     Processes(Vec<ProcNo>),
-    /// Nobody who has this table, only these who wait for it already.
-    Line(u32, Vec<ProcNo>),
+    /// Nobody who has this lock, only these who wait for it already.
+    Line(pg_sys::LOCKTAG, Vec<ProcNo>),
 }
 
 /// That of the process in this slot, if it need not wait for the processes with these pids.
@@ -243,7 +243,7 @@ pub fn obstacle(procno: ProcNo, passed: &[i32]) -> Obstacle {
     let slots = |all: Vec<Blocker>| all.into_iter().filter_map(|one| slot_of(one.pid)).collect();
     let (line, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.awaits.is_some());
     match line.first().and_then(|one| one.awaits) {
-        Some(table) if others.is_empty() => Obstacle::Line(table, slots(line)),
+        Some(lock) if others.is_empty() => Obstacle::Line(lock, slots(line)),
         _ => Obstacle::Processes(slots(others)),
     }
 }
@@ -292,8 +292,8 @@ fn direct_blockers(pid: i32) -> Vec<i32> {
 /// One of these.
 struct Blocker {
     pid: i32,
-    /// The table of this database, if it is in the way only by waiting for one.
-    awaits: Option<u32>,
+    /// The lock, if it is in the way only by standing in a line that may be put in another order.
+    awaits: Option<pg_sys::LOCKTAG>,
 }
 
 fn in_the_way_of(pid: i32) -> Vec<Blocker> {
@@ -317,8 +317,13 @@ fn in_the_way_of(pid: i32) -> Vec<Blocker> {
             let Some(mine) = locks.iter().find(|lock| lock.pid == blocked.pid) else { continue };
             let wanted = conflicts_of(mine.waitLockMode);
             let tag = mine.locktag;
-            let is_table = u32::from(tag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION
-                && Oid::from(tag.locktag_field1) == pg_sys::MyDatabaseId;
+            let has_line = Oid::from(tag.locktag_field1) == pg_sys::MyDatabaseId
+                && match u32::from(tag.locktag_type) {
+                    pg_sys::LockTagType::LOCKTAG_RELATION => true,
+                    // Others than 1 and 2 are no user's.
+                    pg_sys::LockTagType::LOCKTAG_ADVISORY => matches!(tag.locktag_field4, 1 | 2),
+                    _ => false,
+                };
             // Members of one group of parallel workers never wait for each other.
             let others = |lock: &&pg_sys::LockInstanceData| {
                 lock.pid != blocked.pid && (lock.pid == 0 || lock.leaderPid != mine.leaderPid)
@@ -329,7 +334,7 @@ fn in_the_way_of(pid: i32) -> Vec<Blocker> {
                     && lock.waitLockMode > 0
                     && wanted & (1 << lock.waitLockMode) != 0;
                 if holds || queued {
-                    let awaits = (is_table && !holds).then_some(tag.locktag_field2);
+                    let awaits = (has_line && !holds).then_some(tag);
                     blockers.push(Blocker { pid: lock.pid, awaits });
                 }
             }

@@ -20,6 +20,7 @@ checks!("advisory":
     timeouts_and_cancel_end_the_wait,
     one_of_a_deadlock_gives_way,
     who_shares_leaves_the_line_in_a_circle,
+    who_shares_leaves_the_line_of_his_own_server,
     of_many_who_try_one_gets_it,
     migrations_run_once,
     killed_session_frees_its_locks,
@@ -402,5 +403,29 @@ fn who_shares_leaves_the_line_in_a_circle(a: &Arena) -> Result<()> {
             Ok(())
         })??;
     }
+    Ok(())
+}
+
+/// The same with all three on one node, and a circle that their server does not see whole.
+fn who_shares_leaves_the_line_of_his_own_server(a: &Arena) -> Result<()> {
+    let lock = |key: u32| format!("SELECT pg_advisory_xact_lock({key})");
+    let shared = "SELECT pg_advisory_xact_lock_shared(7323)";
+    let (last, holder, alone, far) = (a.on(1)?, a.on(1)?, a.on(1)?, a.on(2)?);
+    last.run(&format!("BEGIN; {}", lock(7324)))?;
+    far.run(&format!("BEGIN; SET LOCAL deadlock_timeout = '20ms'; {}", lock(7325)))?;
+    holder.run(&format!("BEGIN; {shared}"))?;
+    while_waits(a, 1, &alone, &lock(7323), || {
+        let line = "SELECT count(*) FROM pg_locks WHERE objid = 7323 AND NOT granted";
+        until("there is a line", Duration::from_secs(20), || {
+            Ok((a.ask(1, line)? == "1").then_some(()))
+        })?;
+        while_waits(a, 1, &holder, &format!("{}; COMMIT", lock(7325)), || {
+            while_waits(a, 2, &far, &format!("{}; COMMIT", lock(7324)), || {
+                Ok(last.run(&format!("{shared}; COMMIT")).map(drop)?)
+            })??;
+            Ok(())
+        })??;
+        Ok(())
+    })??;
     Ok(())
 }

@@ -25,9 +25,8 @@ mod request;
 
 pub use batches::Rows;
 pub use held::{Lock, RESERVED, SHARED, pool_size};
-pub use line::Used;
 pub use message::LockMessage;
-pub use proxies::{Awaiting, Locker, Met, Proxy, table_bit};
+pub use proxies::{Awaiting, Locker, Met, Proxy, Used, table_bit};
 pub use request::{Purpose, Request, Row, Search, Span, Strength, Ticket};
 
 use batches::Loans;

@@ -8,29 +8,8 @@
 //! them on his own node. If he has the table there already, they wait for him. Nobody passes who goes first, so a circle
 //! that is left is a deadlock.
 
+use super::proxies::{Statement, Used};
 use super::{Found, Lock, LockManager, Request, Search, Strength, table_bit};
-
-/// What a transaction has done with the tables that it is about to lock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Used {
-    /// Nothing.
-    Not,
-    /// It has read one, or locked rows there.
-    Read,
-    /// More than that.
-    Written,
-}
-
-/// The running statement of a locker.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Statement {
-    /// How many rows its transaction had before it.
-    had: u32,
-    /// The [`table_bit`]s of what it locks.
-    tables: u64,
-    used: Used,
-    goes_first: bool,
-}
 
 impl LockManager<'_> {
     /// A statement of the locker at `at` is about to ask for the rows that stand for these tables.

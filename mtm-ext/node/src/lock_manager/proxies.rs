@@ -8,7 +8,6 @@
 //! and a circle through it would be ended by letting somebody go first. So it is here: *soft* searches look for these
 //! circles, and others end at a tentative lock. Nor is a circle a deadlock in which somebody only stands in line.
 
-use super::line::Statement;
 use super::{
     Found, LockManager, LockMessage, MOST_HOPS, Passed, Request, Search, Searches, Ticket,
 };
@@ -91,6 +90,28 @@ pub(super) struct Part {
     awaits: Option<Awaits>,
     pub(super) statement: Option<Statement>,
     pub(super) proxy: Option<Proxy>,
+}
+
+/// What a transaction has done with the tables that it is about to lock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Used {
+    /// Nothing.
+    Not,
+    /// It has read one, or locked rows there.
+    Read,
+    /// More than that.
+    Written,
+}
+
+/// The running statement of a locker.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Statement {
+    /// How many rows its transaction had before it.
+    pub(super) had: u32,
+    /// The [`table_bit`]s of what it locks.
+    pub(super) tables: u64,
+    pub(super) used: Used,
+    pub(super) goes_first: bool,
 }
 
 /// A locker waits until its proxies have their locks.

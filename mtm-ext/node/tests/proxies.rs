@@ -284,6 +284,7 @@ fn what_a_locker_has_already_is_not_passed() {
     for (used, is_earlier, wanted, found) in [
         (Used::Not, true, Strength::Share, Found::Deadlock),
         (Used::Written, false, Strength::Share, Found::Deadlock),
+        (Used::Not, false, Strength::Update, Found::Deadlock),
         (Used::Read, false, Strength::Update, Found::Deadlock),
         (Used::Read, false, Strength::Share, Found::GoesFirst),
     ] {
@@ -301,7 +302,7 @@ fn what_a_locker_has_already_is_not_passed() {
 fn nobody_passes_who_goes_first() {
     let mut world = World::new();
     for node in 0..NODES {
-        assert_eq!(world.locks_table(node, Strength::Update, Used::Not), node == 0);
+        assert_eq!(world.locks_table(node, Strength::NoKeyUpdate, Used::Not), node == 0);
     }
     assert_eq!([world.circle(2, 0), world.circle(1, 0)], [Found::GoesFirst; 2]);
     assert_eq!(

@@ -42,11 +42,9 @@ impl LockManager<'_> {
         let at = lock.place as usize;
         let is_passed = |statement: Statement| {
             // A deadlock with what he has done already is not to be found a search later.
-            let is_in_the_way = match statement.used {
-                Used::Not => false,
-                Used::Read => request.strength == Strength::Update,
-                Used::Written => true,
-            };
+            // And with the strongest lock a table can be replaced, while his proxies stay with the old one.
+            let is_in_the_way =
+                statement.used == Used::Written || request.strength == Strength::Update;
             let new = self.count(at).saturating_sub(statement.had) as usize;
             !statement.goes_first
                 && !is_in_the_way

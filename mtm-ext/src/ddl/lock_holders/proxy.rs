@@ -30,6 +30,7 @@ struct Held {
     number: u64,
     table: Oid,
     mode: i32,
+    went_first: bool,
 }
 
 fn me() -> usize {
@@ -176,10 +177,20 @@ fn lock(order: &Lock, held: &mut Vec<Held>) -> Answer {
                 .filter(|table| lockwait::has_users(*table, mode))
                 .map_or(Ok(()), |table| wait(|| lockwait::wait_for_users(table, mode)));
         }
-        let is_firm =
-            |table| held.iter().any(|one| one.table == table && one.number < order.number);
+        // Tables share their bits. A lock that went first must not become tentative by another one: nothing else keeps
+        // the locker out whom it has passed.
+        let bit = |table: Oid| table_bit(table.to_u32());
+        let is_firm = |table| {
+            let mut earlier = held.iter().filter(|one| one.number < order.number);
+            earlier.any(|one| one.table == table || one.went_first && bit(one.table) == bit(table))
+        };
         let table = lock_named(place, until, is_firm)?;
-        held.extend(table.map(|table| Held { number: order.number, table, mode }));
+        held.extend(table.map(|table| Held {
+            number: order.number,
+            table,
+            mode,
+            went_first: order.locker.goes_first,
+        }));
         Ok(())
     });
     let answer = answers.find_map(Result::err).unwrap_or(Answer::Done);

@@ -94,7 +94,7 @@ extern "C-unwind" fn note(
         }
         crate::transaction::single_statement::calls(object);
         crate::transaction::log_messages::allowed(object);
-        super::redirected_calls::refuse_missed(object);
+        super::redirected_calls::warn_of_missed(object);
         large_objects::called(object);
         super::lent_schema::called(object);
         super::harmless_look::calls(object);

@@ -3,8 +3,8 @@
 //!
 //! The planner puts the bodies of simple SQL functions into the query after that, so functions with such
 //! calls are kept whole: then their bodies are planned by themselves. Where an expression
-//! is evaluated without the planner, they are refused (`object_access`), but for advisory locks and notifications in the
-//! arguments of CALL: no other such expression passes a hook between its analysis and its evaluation.
+//! is evaluated without the planner, `setval()` is refused and the others warn (`object_access`). Locks and notifications
+//! in the arguments of CALL are exchanged: no other such expression passes a hook between its analysis and its evaluation.
 
 use crate::locks::advisory;
 use crate::pg::callbacks::callbacks;
@@ -12,8 +12,9 @@ use crate::pg::compat::{expression_tree_walker, query_tree_walker};
 use crate::pg::{next_hook, session, xact};
 use crate::report;
 use crate::transaction::{log_messages, notify};
-use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag};
+use std::cell::RefCell;
+use std::collections::HashSet;
 use std::ffi::{c_char, c_int, c_void};
 
 static mut PREVIOUS: pg_sys::planner_hook_type = None;
@@ -165,26 +166,26 @@ unsafe extern "C-unwind" fn redirect_argument(node: *mut pg_sys::Node, none: *mu
     }
 }
 
-/// The server is about to call a function. An ERROR if that would lock or notify here only, where ours would reach all
-/// nodes: nobody would notice that two sessions have the lock, or that a listener sleeps on.
-pub(super) fn refuse_missed(function: pg_sys::Oid) {
-    let (what, setting) = match function.to_u32() {
+/// The server prepares a call. A warning, once in a session, if that would lock or notify here only, where ours would reach
+/// all nodes. No error: such statements have worked with earlier releases, and it may never come to the call.
+pub(super) fn warn_of_missed(function: pg_sys::Oid) {
+    thread_local!(static WARNED: RefCell<HashSet<&'static str>> = RefCell::default());
+    let what = match function.to_u32() {
         pg_sys::F_PG_NOTIFY if notify::travels() && notify::ours() != pg_sys::InvalidOid => {
-            ("call pg_notify()", "notify_all_nodes")
+            "pg_notify()"
         }
         other if advisory::is_exchanged(other) && (callbacks().advisory_locks_travel)() => {
-            ("take an advisory lock", "advisory_locks")
+            "an advisory lock"
         }
         _ => return,
     };
-    report::error(
-        PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
-        format!("cannot {what} in this place"),
-        "Only calls in queries and in arguments of CALL reach other nodes.",
-        &format!(
-            "Call it in a SELECT or in a function in PL/pgSQL, or set \"multimaster.{setting}\" to off."
-        ),
-    );
+    if WARNED.with_borrow_mut(|warned| warned.insert(what)) {
+        report::warning(
+            format!("{what} in this place acts on this node only"),
+            "Only calls in queries and in arguments of CALL reach other nodes.",
+            "Put the call into a function in PL/pgSQL.",
+        );
+    }
 }
 
 /// No parallel plans where functions are watched: only this process knows what they must not do.

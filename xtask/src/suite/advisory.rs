@@ -160,8 +160,7 @@ fn calls_outside_of_queries(a: &Arena) -> Result<()> {
     one.run(&format!(
         "CREATE PROCEDURE av_takes(boolean) LANGUAGE sql AS '';
          CREATE TABLE av_default(id int PRIMARY KEY, got boolean DEFAULT {lock});
-         CREATE TABLE av_checked(id int PRIMARY KEY CHECK ({lock}));
-         PREPARE av_given(boolean) AS SELECT $1"
+         CREATE TABLE av_checked(id int PRIMARY KEY CHECK ({lock}))"
     ))?;
     for way in [
         &format!("CALL av_takes({lock})"),
@@ -177,15 +176,21 @@ fn calls_outside_of_queries(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    for (setting, expected) in [("on", Some("0A000")), ("off", None)] {
-        one.run(&format!("SET multimaster.advisory_locks = {setting}"))?;
-        let states = [
-            one.run(&format!("EXECUTE av_given({lock})")).err(),
-            one.run("INSERT INTO av_checked VALUES (1)").err(),
-            one.run("COPY av_default(id) FROM '/dev/null'").err(),
-        ]
-        .map(|error| error.map(|error| error.state));
-        ensure!(states.iter().all(|state| state.as_deref() == expected), "{setting}: {states:?}");
+    ensure!(one.notices().is_empty(), "a lock that holds on all nodes has warned");
+    for way in [
+        &format!("EXECUTE av_given({lock})"),
+        "INSERT INTO av_checked VALUES (1); DELETE FROM av_checked",
+        "COPY av_default(id) FROM '/dev/null'",
+    ] {
+        let session = a.on(1)?;
+        session.run("PREPARE av_given(boolean) AS SELECT $1")?;
+        for (setting, warnings) in [("off", 0), ("on", 1), ("on", 0)] {
+            session.run(&format!(
+                "SET multimaster.advisory_locks = {setting}; {way}; SELECT pg_advisory_unlock_all()"
+            ))?;
+            let said = session.notices();
+            ensure!(said.len() == warnings, "{way} with {setting}: {said:?}");
+        }
     }
     Ok(())
 }

@@ -103,9 +103,9 @@ fn calls_outside_of_queries(a: &Arena) -> Result<()> {
     ears.expect(&["call", "end"])?;
     if a.cluster.kind == Kind::Multimaster {
         let execute = "EXECUTE n_given(pg_notify('n_outside', 'execute')::text)";
-        let error = one.refused(execute)?;
-        ensure!(error.state == "0A000", "{error}");
-        one.run(&format!("SET multimaster.notify_all_nodes = off; {execute}"))?;
+        one.run(execute)?;
+        let said = one.notices();
+        ensure!(matches!(&said[..], [one] if one.contains("on this node only")), "{said:?}");
     }
     Ok(())
 }

@@ -113,7 +113,7 @@ impl<'a> Relation<'a> {
             column(&mut r)?;
         }
         let columns = &bytes[columns_at..r.offset()];
-        let has_structure = bytes.get(r.offset()) == Some(&STRUCTURE);
+        let has_structure = matches!(bytes[r.offset()..], [STRUCTURE, _, ..]);
         let structure = has_structure.then(|| r.u8().and_then(|_| name(&mut r))).transpose()?;
         r.finish()?;
         let count = count as usize;

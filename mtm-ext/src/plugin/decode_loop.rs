@@ -111,10 +111,11 @@ unsafe fn decode(core: Option<Decode>, ctx: Context, buffer: *mut pg_sys::XLogRe
         let reader = (*ctx).reader;
         let flushed = server::GetFlushRecPtr(core::ptr::null_mut());
         let until = proc::now().plus_us(TURN_US);
-        let mut looked = (*reader).EndRecPtr;
-        while (*reader).EndRecPtr < flushed {
-            if (*reader).EndRecPtr - looked >= LOOK_BYTES {
-                looked = (*reader).EndRecPtr;
+        let place = || (*reader).EndRecPtr;
+        let mut looked = place();
+        while place() < flushed {
+            if place() - looked >= LOOK_BYTES {
+                looked = place();
                 if proc::now() >= until {
                     break;
                 }

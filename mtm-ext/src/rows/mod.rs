@@ -31,6 +31,7 @@ mod nested_types;
 pub mod nobodys_name;
 mod object_names;
 mod open_table;
+mod own_tables;
 pub mod planner_policies;
 pub mod query_as_owner;
 pub mod query_as_user;
@@ -63,11 +64,11 @@ pub use error::{Suspicious, digest_of_row, failed_row, failing_table, leave_row,
 pub use keyless_notice::init;
 pub use object_names::names_objects;
 pub(crate) use object_names::{named_objects, types_of_rows, types_within};
+pub use own_tables::{OWN_TABLES, is_bookkeeping};
 pub use replica_identity::{
     ensure_replica_identity, given_identities, restore_identities, user_chooses,
 };
 pub use row_repair::repair_rows;
-pub use send_plan::{OWN_TABLES, is_bookkeeping};
 pub use store::store;
 pub(crate) use target::may_call;
 pub use types::schema_name;

@@ -9,6 +9,7 @@ use pgrx::pg_sys::{self, Oid};
 use super::composite;
 use super::encode::Settings;
 use super::invalidation::Stamp;
+use super::own_tables::is_bookkeeping;
 use super::structure::Structure;
 use super::types::{self, Shape, TypeName};
 use crate::pg::memory::memory_context;
@@ -202,16 +203,6 @@ fn travels(relid: Oid, class: &pg_sys::FormData_pg_class, schema: &[u8]) -> bool
         && class.relrewrite == pg_sys::InvalidOid
         && !types::is_built_in(relid)
         && !is_bookkeeping(schema, name)
-}
-
-/// Tables of the extension: every node has its own rows. Users may have tables in schema mtm too,
-/// where a user of that name has the default search_path.
-pub const OWN_TABLES: [&[u8]; 3] =
-    [b"sequence_definitions", b"full_identities", b"recovered_progress"];
-
-/// Whether that is such a table.
-pub fn is_bookkeeping(schema: &[u8], name: &[u8]) -> bool {
-    schema == b"mtm" && OWN_TABLES.contains(&name)
 }
 
 /// What identifies a row, and the columns of the key as PostgreSQL counts them in bitmaps.

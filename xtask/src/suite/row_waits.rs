@@ -37,6 +37,7 @@ checks!("row_waits":
     shared_locks_pass_who_waits,
     rows_without_a_key,
     a_hot_row_without_a_key_refuses_nobody,
+    a_row_that_changed_while_its_table_was_one_nodes,
     a_row_whose_key_has_changed_meanwhile,
     a_change_of_a_key_that_is_rolled_back,
     a_savepoint_frees_a_row_without_a_key,
@@ -631,6 +632,27 @@ fn a_hot_row_without_a_key_refuses_nobody(a: &Arena) -> Result<()> {
         _ => format!("BEGIN; {add} + 1; {add} - 3; {add}; COMMIT"),
     })?;
     a.expect("SELECT v FROM rw_single", "360")
+}
+
+/// Nobody is asked for it then, but who has waited beside its holder must have it by its new values.
+fn a_row_that_changed_while_its_table_was_one_nodes(a: &Arena) -> Result<()> {
+    for (table, takes) in [
+        ("rw_alone1", "SELECT FROM rw_alone1 FOR UPDATE"),
+        ("rw_alone2", "UPDATE rw_alone2 SET v = v"),
+    ] {
+        a.run(1, &format!("CREATE TABLE {table}(v int); INSERT INTO {table} VALUES (0)"))?;
+        let (first, beside, other) = (a.on(3)?, a.on(3)?, a.on(1)?);
+        let add = format!("UPDATE {table} SET v = v + 1");
+        let ends = |session: &Session| Ok(session.run(&format!("{add}; COMMIT")).map(drop)?);
+        first.run(&format!("BEGIN; SELECT FROM {table} FOR UPDATE"))?;
+        while_waits(a, 3, &beside, &format!("BEGIN; {takes}"), || ends(&first))??;
+        let refused = other.refused(&format!("SELECT FROM {table} FOR UPDATE NOWAIT"))?;
+        ensure!(refused.state == "55P03", "{takes}: {refused}");
+        while_waits(a, 1, &other, &format!("BEGIN; {add}"), || ends(&beside))??;
+        other.run("COMMIT")?;
+        a.expect(&format!("TABLE {table}"), "3")?;
+    }
+    Ok(())
 }
 
 /// The third one knows it by its new key only.

@@ -111,12 +111,15 @@ impl Reader {
     ) -> Got {
         let is_keyless = self.table.is_keyless;
         let policy = if is_keyless && policy == Policy::Optimistic { Policy::Wait } else { policy };
+        let takes_turns = is_keyless && policy == Policy::Wait && how.0 > Strength::KeyShare;
+        // Also where nobody has to be asked: another node may come for the version that this one gets after its wait.
+        // SAFETY: the caller's promise.
+        let may_wait = takes_turns && unsafe { self.is_touched_by_others(place) };
+        let mut had = may_wait.then(callbacks().rows_locked);
         let mut got = (callbacks().lock_row)(name, how, policy);
-        if got != Got::Asked {
+        if got != Got::Asked && !may_wait {
             return got;
         }
-        let takes_turns = is_keyless && policy == Policy::Wait && how.0 > Strength::KeyShare;
-        let mut had = None;
         // SAFETY: the caller's promise.
         let look = || unsafe { self.newest(place) };
         while let Some(newest) = look().filter(|_| matches!(got, Got::Row | Got::Asked)) {
@@ -150,6 +153,46 @@ impl Reader {
         got
     }
 
+    /// Whether another transaction has changed the version at this place, or has locked it. It may have ended since.
+    ///
+    /// # Safety
+    /// As [`Self::name`].
+    unsafe fn is_touched_by_others(&self, mut place: ItemPointerData) -> bool {
+        // SAFETY: the caller's promise. A heap's slot keeps the page; others may change the header meanwhile, so that is only compared.
+        unsafe {
+            let any = &raw mut pg_sys::SnapshotAnyData;
+            if (*self.slot).tts_ops != &raw const pg_sys::TTSOpsBufferHeapTuple
+                || !pg_sys::table_tuple_fetch_row_version(
+                    self.relation,
+                    &raw mut place,
+                    any,
+                    self.slot,
+                )
+            {
+                return false;
+            }
+            let header = self.take_header();
+            let (flags, by) = (u32::from(header.t_infomask), header.t_choice.t_heap.t_xmax);
+            // For several holders the server waits in any case.
+            flags & (pg_sys::HEAP_XMAX_INVALID | pg_sys::HEAP_XMAX_IS_MULTI) == 0
+                && !pg_sys::TransactionIdIsCurrentTransactionId(by)
+        }
+    }
+
+    /// Empties the slot, and returns the header of its version.
+    ///
+    /// # Safety
+    /// It is a heap's, and has one.
+    unsafe fn take_header(&self) -> pg_sys::HeapTupleHeaderData {
+        // SAFETY: the caller's promise.
+        unsafe {
+            let header =
+                (*(*self.slot.cast::<pg_sys::HeapTupleTableSlot>()).tuple).t_data.read_volatile();
+            pg_sys::ExecClearTuple(self.slot);
+            header
+        }
+    }
+
     /// Takes the server's lock of a version, if that needs no wait. After a wait of its own the server would go on with a
     /// version that nobody was asked for.
     ///
@@ -174,9 +217,7 @@ impl Reader {
                 0,
                 &raw mut failure,
             );
-            let header =
-                (*(*self.slot.cast::<pg_sys::HeapTupleTableSlot>()).tuple).t_data.read_volatile();
-            pg_sys::ExecClearTuple(self.slot);
+            let header = self.take_header();
             let has_one_holder = u32::from(header.t_infomask) & pg_sys::HEAP_XMAX_IS_MULTI == 0
                 && header.t_choice.t_heap.t_xmax == failure.xmax;
             match result {

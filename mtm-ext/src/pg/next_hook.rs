@@ -22,6 +22,7 @@ mod server {
             dest: *mut pg_sys::DestReceiver,
             completion: *mut pg_sys::QueryCompletion,
         );
+        pub(super) fn standard_ExecutorEnd(desc: *mut pg_sys::QueryDesc);
         pub(super) fn standard_planner(
             query: *mut pg_sys::Query,
             text: *const c_char,
@@ -91,6 +92,16 @@ pub unsafe fn utility(previous: pg_sys::ProcessUtility_hook_type, call: Utility)
 
 /// Runs a query, as [`utility`] within an `ExecutorRun` hook.
 pub use super::compat::run_query as run;
+
+/// Ends a query.
+///
+/// # Safety
+/// As [`utility`], within an `ExecutorEnd` hook.
+#[inline]
+pub unsafe fn end(previous: pg_sys::ExecutorEnd_hook_type, desc: *mut pg_sys::QueryDesc) {
+    // SAFETY: the caller's promise.
+    unsafe { previous.unwrap_or(server::standard_ExecutorEnd)(desc) }
+}
 
 /// Plans a query.
 ///

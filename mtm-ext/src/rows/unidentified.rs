@@ -4,7 +4,7 @@
 //! and no node that is away could get past it.
 
 use crate::pg::parse::{elements, tag};
-use crate::pg::{shmem, sqlrun, xact};
+use crate::pg::{next_hook, shmem, sqlrun, xact};
 use crate::transaction::commit_record;
 use crate::{ddl, report};
 use core::cell::RefCell;
@@ -12,11 +12,6 @@ use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys;
 
 static mut PREVIOUS: pg_sys::ExecutorEnd_hook_type = None;
-
-// Without a guard.
-unsafe extern "C-unwind" {
-    fn standard_ExecutorEnd(desc: *mut pg_sys::QueryDesc);
-}
 
 thread_local! {
     /// The first (sub)transaction that has done so, and the table. No later one outlasts its rollback.
@@ -39,7 +34,7 @@ unsafe extern "C-unwind" fn end(desc: *mut pg_sys::QueryDesc) {
         if !(*(*desc).plannedstmt).resultRelations.is_null() {
             note_query(desc);
         }
-        PREVIOUS.unwrap_or(standard_ExecutorEnd)(desc);
+        next_hook::end(PREVIOUS, desc);
     }
 }
 

@@ -47,15 +47,6 @@ thread_local! {
 static mut PREVIOUS_END: pg_sys::ExecutorEnd_hook_type = None;
 static mut PREVIOUS_UTILITY: pg_sys::ProcessUtility_hook_type = None;
 
-/// The server's function without the guard that turns its errors into panics.
-mod server {
-    use super::pg_sys;
-
-    unsafe extern "C-unwind" {
-        pub(super) fn standard_ExecutorEnd(desc: *mut pg_sys::QueryDesc);
-    }
-}
-
 /// Installs the hooks. Only in `_PG_init` under `shared_preload_libraries`.
 pub fn init() {
     // SAFETY: _PG_init runs in the single-threaded postmaster; hooks are chained.
@@ -75,7 +66,7 @@ unsafe extern "C-unwind" fn end(desc: *mut pg_sys::QueryDesc) {
         if foreign {
             note_writes((*desc).estate);
         }
-        PREVIOUS_END.unwrap_or(server::standard_ExecutorEnd)(desc);
+        next_hook::end(PREVIOUS_END, desc);
         if foreign {
             take_over();
         }

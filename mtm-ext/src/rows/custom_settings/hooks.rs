@@ -16,7 +16,6 @@ static mut PREVIOUS_UTILITY: pg_sys::ProcessUtility_hook_type = None;
 // Without a guard.
 unsafe extern "C-unwind" {
     fn standard_ExecutorStart(desc: *mut pg_sys::QueryDesc, flags: c_int);
-    fn standard_ExecutorEnd(desc: *mut pg_sys::QueryDesc);
 }
 
 thread_local! {
@@ -58,7 +57,7 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
 
 unsafe extern "C-unwind" fn end(desc: *mut pg_sys::QueryDesc) {
     // SAFETY: the server's argument.
-    unsafe { PREVIOUS_END.unwrap_or(standard_ExecutorEnd)(desc) };
+    unsafe { next_hook::end(PREVIOUS_END, desc) };
     if said::is_writing() {
         ended(desc.addr());
     }

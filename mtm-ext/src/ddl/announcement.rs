@@ -6,7 +6,7 @@
 use super::captured::{Announcement, Captured};
 use super::classify::command_tag;
 use super::message::{emit, log};
-use crate::pg::parse::{elements, tag};
+use crate::pg::parse::{only_alters, tag};
 use crate::pg::xact::mark_replicable;
 use mtm_logrep::ddl::{Message, Rows};
 use pgrx::pg_sys::{self, NodeTag};
@@ -43,12 +43,7 @@ pub(super) unsafe fn awaits_effect(stmt: *mut pg_sys::Node) -> bool {
             | NodeTag::T_AlterStatsStmt => true,
             // SAFETY: read as what its tag says. Rows of event triggers name the owner that their table had.
             NodeTag::T_AlterTableStmt => unsafe {
-                let commands = elements::<pg_sys::AlterTableCmd>(
-                    (*stmt.cast::<pg_sys::AlterTableStmt>()).cmds,
-                );
-                commands
-                    .into_iter()
-                    .all(|one| (*one).subtype == pg_sys::AlterTableType::AT_ChangeOwner)
+                only_alters(stmt, pg_sys::AlterTableType::AT_ChangeOwner)
             },
             _ => command.starts_with("CREATE ") || command.starts_with("DROP "),
         }

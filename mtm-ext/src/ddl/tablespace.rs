@@ -2,7 +2,7 @@
 //! the role may use it, and the database's own everywhere else.
 
 use crate::pg::compat;
-use crate::pg::parse::{c_text, elements, tag};
+use crate::pg::parse::{c_text, elements, only_alters, tag};
 use pgrx::pg_sys::{self, AlterTableType, NodeTag};
 use std::ffi::{CStr, c_char};
 
@@ -57,11 +57,7 @@ pub(super) unsafe fn only_moves(stmt: *const pg_sys::Node) -> bool {
     // SAFETY: each arm reads the node as what its tag says.
     unsafe {
         match tag(stmt) {
-            NodeTag::T_AlterTableStmt => {
-                let commands = (*stmt.cast::<pg_sys::AlterTableStmt>()).cmds;
-                let commands = elements::<pg_sys::AlterTableCmd>(commands);
-                commands.iter().all(|one| (**one).subtype == AlterTableType::AT_SetTableSpace)
-            }
+            NodeTag::T_AlterTableStmt => only_alters(stmt, AlterTableType::AT_SetTableSpace),
             NodeTag::T_AlterTableMoveAllStmt => true,
             _ => false,
         }

@@ -104,6 +104,21 @@ pub(crate) unsafe fn elements<T>(list: *mut pg_sys::List) -> Vec<*mut T> {
     }
 }
 
+/// Whether all commands of an ALTER TABLE are of this kind.
+///
+/// # Safety
+/// `stmt` is one.
+pub(crate) unsafe fn only_alters(
+    stmt: *const pg_sys::Node,
+    kind: pg_sys::AlterTableType::Type,
+) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let commands = (*stmt.cast::<pg_sys::AlterTableStmt>()).cmds;
+        elements::<pg_sys::AlterTableCmd>(commands).into_iter().all(|one| (*one).subtype == kind)
+    }
+}
+
 /// The elements of a list of OIDs.
 ///
 /// # Safety

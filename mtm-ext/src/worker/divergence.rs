@@ -207,8 +207,8 @@ fn ask(node: NodeId, table: &str, query: &str, values: Values) -> Result<String,
         ("options", "-c statement_timeout=5s"),
     ];
     let mut conn = Conn::connect(&shmem::conninfo(node), &extra, 5)?;
-    let query = owner_queries::rows(table, query, values);
-    let rows = conn.query(&query, &[])?;
+    let ask = owner_queries::of_parameter(owner_queries::Answer::Rows, table, values);
+    let rows = conn.query(&ask, &[query])?;
     Ok(rows.into_iter().flatten().flatten().next().unwrap_or_default())
 }
 

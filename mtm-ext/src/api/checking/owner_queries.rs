@@ -4,7 +4,7 @@
 //! `mtm.open_query()` runs them as well. Where an older release runs, it does not know them, so that such a node
 //! is not asked at all: it would be with the rights of a superuser.
 
-use super::sessions::{Failure, Session, Sessions, ask_each};
+use super::sessions::{Failure, Session, Sessions, ask_each, ask_with};
 use super::tables::{Table, literal};
 use crate::pg::conn::{ConnError, Rows};
 use crate::pg::shmem::health::Values;
@@ -42,12 +42,20 @@ pub fn rows(table: &str, query: &str, values: Values) -> String {
     format!("SELECT mtm.open_query({})", message(Answer::Rows, table, query, values))
 }
 
+/// The same for a query that is given as `$1`: values of rows in it are not for those who see `pg_stat_activity`.
+pub fn of_parameter(answer: Answer, table: &str, values: Values) -> String {
+    format!("SELECT mtm.open_query({})", message_of(answer, table, "$1", values))
+}
+
 /// What to tell `mtm.open_query()`, as SQL.
 pub fn message(answer: Answer, table: &str, query: &str, values: Values) -> String {
-    let bytes = |text: &str| {
-        let encoding = "pg_catalog.getdatabaseencoding()";
-        format!("pg_catalog.convert_to({}, {encoding})", literal(text))
-    };
+    message_of(answer, table, &literal(query), values)
+}
+
+/// The same of an expression that gives the query.
+fn message_of(answer: Answer, table: &str, query: &str, values: Values) -> String {
+    let bytes =
+        |text: &str| format!("pg_catalog.convert_to({text}, pg_catalog.getdatabaseencoding())");
     let values = match values {
         Values::Ours => "00".to_owned(),
         Values::OfColumns => "01".to_owned(),
@@ -55,7 +63,7 @@ pub fn message(answer: Answer, table: &str, query: &str, values: Values) -> Stri
     };
     let parts = [
         format!("pg_catalog.decode('{MARK:02x}{:02x}{values}', 'hex')", answer as u8),
-        bytes(table),
+        bytes(&literal(table)),
         "pg_catalog.decode('00', 'hex')".to_owned(),
         bytes(query),
     ];
@@ -128,8 +136,8 @@ impl Sessions {
     /// # Errors
     /// As [`Self::ask`].
     pub fn read(&mut self, table: &Table, query: &str) -> Result<Vec<Rows>, Failure> {
-        let query = rows(&table.name, query, table.values());
-        Ok(self.ask(&query)?.into_iter().map(unpacked).collect())
+        let ask = of_parameter(Answer::Rows, &table.name, table.values());
+        Ok(ask_with(&mut self.0, &ask, &[query])?.into_iter().map(unpacked).collect())
     }
 
     /// Opens a cursor on all nodes; [`Session::fetch`] reads from it. There is one at a time.
@@ -137,8 +145,8 @@ impl Sessions {
     /// # Errors
     /// As [`Self::ask`].
     pub fn open_cursor(&mut self, table: &Table, query: &str) -> Result<(), Failure> {
-        let message = message(Answer::Cursor, &table.name, query, table.values());
-        self.ask(&format!("SELECT mtm.open_query({message})")).map(drop)
+        let ask = of_parameter(Answer::Cursor, &table.name, table.values());
+        ask_with(&mut self.0, &ask, &[query]).map(drop)
     }
 }
 
@@ -148,7 +156,8 @@ impl Session {
     /// # Errors
     /// As [`Self::ask`].
     pub fn read(&mut self, table: &Table, query: &str) -> Result<Rows, Failure> {
-        self.ask(&rows(&table.name, query, table.values())).map(unpacked)
+        let ask = of_parameter(Answer::Rows, &table.name, table.values());
+        Ok(unpacked(ask_with(core::slice::from_mut(self), &ask, &[query])?.remove(0)))
     }
 
     /// The next rows of the cursor; none at its end.

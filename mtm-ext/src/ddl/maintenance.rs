@@ -111,7 +111,7 @@ fn of_table(table: Oid) -> String {
 
 fn marks(table: Oid) -> Vec<Mark> {
     let found = queried_oids(&format!(
-        "SELECT unnest(ARRAY[indexrelid, xmin::text::oid]) FROM pg_index \
+        "SELECT unnest(ARRAY[indexrelid, oidin(xidout(xmin))]) FROM pg_index \
          WHERE indisclustered AND indexrelid >= 16384 AND {}",
         of_table(table)
     ));

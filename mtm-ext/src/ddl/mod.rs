@@ -163,7 +163,7 @@ pub(crate) fn identify_all_rows() -> Vec<SqlText> {
     needed
 }
 
-const TABLES: &str = "SELECT oid, oid::pg_catalog.regclass::text FROM pg_catalog.pg_class \
+const TABLES: &str = "SELECT oid, pg_catalog.concat(oid::pg_catalog.regclass) FROM pg_catalog.pg_class \
      WHERE relkind IN ('r', 'm') AND relpersistence = 'p' AND oid >= 16384 ORDER BY 2";
 
 /// Tables among these, and those of indexes among them, that nothing identifies rows of get REPLICA

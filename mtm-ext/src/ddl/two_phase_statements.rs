@@ -112,7 +112,7 @@ fn may_end(user: &User) -> bool {
     let ask = || {
         let found: Result<bool, spi::Error> = Spi::connect(|client| {
             let query = "SELECT 1 FROM pg_catalog.pg_prepared_xacts \
-                 WHERE transaction = $1::pg_catalog.text::pg_catalog.xid \
+                 WHERE transaction = pg_catalog.xidin(pg_catalog.textout($1)) \
                  AND (owner = current_user OR (SELECT rolsuper FROM pg_catalog.pg_roles \
                       WHERE rolname = current_user))";
             let local = user.local.to_string();

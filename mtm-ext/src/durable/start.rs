@@ -168,7 +168,7 @@ fn prepared() -> Prepared {
     let all: Vec<(Option<String>, i64)> = sqlrun::in_transaction(|| {
         Spi::connect(|client| {
             let sql = "SELECT CASE WHEN pg_catalog.starts_with(gid, 'MTM-') THEN gid END, \
-                       transaction::pg_catalog.text::pg_catalog.int8 \
+                       pg_catalog.int8in(pg_catalog.xidout(transaction)) \
                        FROM pg_catalog.pg_prepared_xacts \
                        WHERE database = pg_catalog.current_database()";
             let rows = client.select(sql, None, &[]).expect("a plain query");

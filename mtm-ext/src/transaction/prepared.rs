@@ -248,7 +248,7 @@ pub fn is_there(gid: &str) -> bool {
 pub fn is_prepared(local: u32) -> bool {
     // The view would need places in the table of locks, for shared catalogs.
     const QUERY: &str = "SELECT 1 FROM pg_catalog.pg_prepared_xact() \
-         WHERE transaction = $1::pg_catalog.text::pg_catalog.xid";
+         WHERE transaction = pg_catalog.xidin(pg_catalog.textout($1))";
     sqlrun::in_transaction(|| finds(QUERY, &local.to_string()))
 }
 

@@ -231,8 +231,7 @@ pub fn duplicate(oid: u32, detail: &str) -> Option<Suspicious> {
     let (values, _) = detail.rsplit_once(')')?;
     let found = sqlrun::in_transaction(|| {
         Spi::connect(|client| {
-            let table = oid.to_string();
-            let rows = client.select(UNIQUE_KEY, Some(1), &[table.as_str().into(), detail.into()]);
+            let rows = client.select(UNIQUE_KEY, Some(1), &[Oid::from(oid).into(), detail.into()]);
             let row = rows.ok()?.next()?;
             let text = |i: usize| row.get::<SqlText>(i).ok().flatten().map(String::from);
             Some((text(1)?, text(2)?, text(3)?, row.get::<Oid>(4).ok()?))
@@ -256,7 +255,7 @@ pub fn duplicate(oid: u32, detail: &str) -> Option<Suspicious> {
 ///
 /// Another table may have the name by the time of the question. So expressions are computed only for the same one, and
 /// none that selects a field: for a column of another type that would be the call of any function.
-const UNIQUE_KEY: &str = "SELECT i.indrelid::pg_catalog.regclass::text, \
+const UNIQUE_KEY: &str = "SELECT pg_catalog.concat(i.indrelid::pg_catalog.regclass), \
         k.value, k.columns, \
         (SELECT relowner FROM pg_catalog.pg_class WHERE oid = i.indrelid AND i.indexprs IS NOT NULL) \
     FROM pg_catalog.pg_index i CROSS JOIN LATERAL (\
@@ -267,10 +266,10 @@ const UNIQUE_KEY: &str = "SELECT i.indrelid::pg_catalog.regclass::text, \
                 ORDER BY d.k) AS value \
         FROM (SELECT k, pg_catalog.pg_get_indexdef(i.indexrelid, k, true) AS def \
             FROM pg_catalog.generate_series(1, i.indnkeyatts::int) k) d) k \
-    WHERE i.indrelid = $1::text::pg_catalog.oid AND i.indisunique \
+    WHERE i.indrelid = $1 AND i.indisunique \
         AND pg_catalog.concat(i.indexprs) !~ 'FIELDSELECT' \
         AND NOT EXISTS (SELECT FROM pg_catalog.regexp_matches(pg_catalog.concat(i.indexprs), 'type(?:id)? ([0-9]+)', 'g') m \
-            JOIN pg_catalog.pg_type t ON t.oid = m[1]::pg_catalog.oid WHERE t.oid >= '16384' \
+            JOIN pg_catalog.pg_type t ON t.oid = pg_catalog.oidin(pg_catalog.textout(m[1])) WHERE t.oid >= '16384' \
             AND NOT (t.typtype = 'd' AND t.typbasetype < '16384' OR t.typtype = 'b' AND t.typelem = '0')) \
         AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d \
             WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = i.indexrelid \

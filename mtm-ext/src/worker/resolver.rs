@@ -57,7 +57,7 @@ fn serve() {
 pub fn in_the_way_of(pid: i32) -> Vec<Gid> {
     let found: Vec<(Option<Gid>, u32)> = sqlrun::in_transaction(|| {
         Spi::connect(|client| {
-            let rows = client.select(IN_THE_WAY, None, &[pid.to_string().as_str().into()]);
+            let rows = client.select(IN_THE_WAY, None, &[pid.into()]);
             rows.expect("a plain query")
                 .filter_map(|row| {
                     let gid = row.get::<String>(1).ok()?.and_then(|text| text.parse().ok());
@@ -74,7 +74,7 @@ pub fn in_the_way_of(pid: i32) -> Vec<Gid> {
 
 /// Prepared transactions that hold what the process with this pid waits for.
 const IN_THE_WAY: &str = "SELECT DISTINCT CASE WHEN pg_catalog.starts_with(p.gid, 'MTM-') THEN p.gid END, \
-     p.transaction::pg_catalog.text::pg_catalog.int8 FROM pg_catalog.pg_locks w \
+     pg_catalog.int8in(pg_catalog.xidout(p.transaction)) FROM pg_catalog.pg_locks w \
      JOIN pg_catalog.pg_locks h ON h.granted AND h.pid IS NULL AND h.locktype = w.locktype \
      AND ROW(h.database, h.relation, h.page, h.tuple, h.transactionid, h.classid, h.objid, \
              h.objsubid) \
@@ -84,7 +84,7 @@ const IN_THE_WAY: &str = "SELECT DISTINCT CASE WHEN pg_catalog.starts_with(p.gid
      AND x.locktype = 'transactionid' AND x.mode = 'ExclusiveLock' \
      AND x.virtualtransaction = h.virtualtransaction \
      JOIN pg_catalog.pg_prepared_xacts p ON p.transaction = x.transactionid \
-     WHERE NOT w.granted AND w.pid = $1::text::int4";
+     WHERE NOT w.granted AND w.pid = $1";
 
 /// What recovery replays is committed: whatever is undecided or local and stands in its way goes.
 /// `waiting` has who waits, since when.

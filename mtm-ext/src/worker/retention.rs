@@ -142,7 +142,7 @@ fn kept() -> Vec<Kept> {
     let configured = shmem::header().configured_nodes();
     sqlrun::in_transaction(|| {
         Spi::connect(|client| {
-            let sql = "SELECT pg_catalog.substr(slot_name::text, 10)::int4, active, \
+            let sql = "SELECT pg_catalog.int4in(pg_catalog.textout(pg_catalog.substr(slot_name::text, 10))), active, \
                     pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_current_wal_insert_lsn(), \
                     restart_lsn)::int8 \
                 FROM pg_catalog.pg_replication_slots \

@@ -52,12 +52,21 @@ const AGES: &str = "SELECT (SELECT count(*) FROM mtm.undecided WHERE age > '1 mi
      (SELECT format('%s at %s', last_failed_wal, date_trunc('second', last_failed_time)) \
        FROM pg_stat_archiver WHERE current_setting('archive_mode') <> 'off' \
          AND last_failed_time > coalesce(last_archived_time, '-infinity')), \
-     (SELECT string_agg(indexrelid::regclass::text, ', ' ORDER BY indexrelid) FROM pg_index AS i \
+     (SELECT string_agg(concat(indexrelid::regclass), ', ' ORDER BY indexrelid) FROM pg_index AS i \
        WHERE NOT indislive AND NOT EXISTS (SELECT FROM pg_locks WHERE relation = i.indrelid \
          AND mode = 'ShareUpdateExclusiveLock')), \
-     (SELECT nullif(count(DISTINCT grantee), 0)::text FROM pg_proc, aclexplode(proacl) JOIN pg_roles AS r ON r.oid = grantee \
+     (SELECT nullif(concat(count(DISTINCT grantee)), '0') FROM pg_proc, aclexplode(proacl) JOIN pg_roles AS r ON r.oid = grantee \
        WHERE proname = 'pg_logical_emit_message' AND pronamespace = 'pg_catalog'::regnamespace AND NOT rolsuper \
          AND NOT EXISTS (SELECT FROM pg_proc WHERE proname = 'emit_message' AND pronamespace = 'mtm'::regnamespace))";
+
+/// Ordinary roles' functions that a superuser has put where statements call them without naming anything of theirs.
+const UNNAMED: &str = "SELECT string_agg(concat(p.oid::regprocedure), ', ' ORDER BY p.oid) \
+     FROM pg_proc AS p JOIN pg_roles AS r ON r.oid = proowner AND NOT rolsuper \
+     WHERE p.oid IN (SELECT amproc::oid FROM pg_amproc WHERE oid >= 16384 \
+       UNION ALL SELECT oprcode FROM pg_amop AS m JOIN pg_operator AS o ON o.oid = amopopr WHERE m.oid >= 16384 \
+       UNION ALL SELECT castfunc FROM pg_cast WHERE oid >= 16384 AND greatest(castsource, casttarget) < 16384 \
+       UNION ALL SELECT evtfoid FROM pg_event_trigger WHERE evtenabled <> 'D' \
+       UNION ALL SELECT fdwvalidator FROM pg_foreign_data_wrapper)";
 
 /// What to do about a node that has no majority.
 const ISOLATED: &str = "Start the other nodes, and see that they reach each other. If most of them are lost \
@@ -393,6 +402,18 @@ fn own_problems() -> Vec<Problem> {
         );
     }
     say_ages(&mut say);
+    let unnamed =
+        || Spi::connect(|client| client.select(UNNAMED, Some(1), &[])?.first().get::<SqlText>(1));
+    if let Ok(Some(names)) = sqlrun::with_own_views(unnamed) {
+        say(
+            Level::Warning,
+            format!(
+                "ordinary roles own functions of operator classes, built-in types' casts, event triggers or wrappers: {}",
+                String::from_utf8_lossy(&names.0)
+            ),
+            "Statements of superusers call them, too. Read them, and give them to a superuser with ALTER FUNCTION ... OWNER TO.",
+        );
+    }
     for line in continuous::lines() {
         let level = if line.is_wrong { Level::Warning } else { Level::Ok };
         say(level, line.what, &line.advice);

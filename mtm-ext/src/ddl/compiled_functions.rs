@@ -137,9 +137,33 @@ unsafe extern "C-unwind" fn may_begin(function: *const pg_sys::FmgrInfo) {
     function_rights::refuse_left();
     // SAFETY: the server's argument.
     let function = unsafe { (*function).fn_oid };
+    refuse_unconfined(function);
     found_functions::check(function, CALLERS.with_borrow(Vec::is_empty));
     super::interpreters::check_function(function);
     refuse_other_syntax(function);
+}
+
+/// A worker is a superuser until it acts for somebody. A call that nobody has foreseen is not to get these rights.
+fn refuse_unconfined(function: Oid) {
+    let is_confined =
+        || rights::User::current().security_context() & pg_sys::SECURITY_RESTRICTED_OPERATION != 0;
+    if xact::is_applying()
+        && !applying::running()
+        && !is_confined()
+        && rights::author(function).is_some_and(|author| !author.is_superuser)
+    {
+        // SAFETY: a look-up inside a transaction; a copy.
+        let name = unsafe { bytes(pg_sys::format_procedure_qualified(function)) };
+        report::error(
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            format!(
+                "cannot call function {} with the rights of a node",
+                String::from_utf8_lossy(&name)
+            ),
+            "It belongs to an ordinary role.",
+            "Read it, and give it to a superuser with ALTER FUNCTION ... OWNER TO.",
+        );
+    }
 }
 
 /// From version 18 on, the text of a function in SQL is parsed once in a process, and the server does not say where that is

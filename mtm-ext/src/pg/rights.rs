@@ -50,6 +50,29 @@ pub fn name_of(role: Oid) -> String {
     }
 }
 
+/// Who says what a function does.
+#[derive(Clone, Copy, Debug)]
+pub struct Author {
+    pub is_superuser: bool,
+    /// Or in the language `internal`.
+    pub is_in_c: bool,
+}
+
+/// That of a function, unless it is gone.
+pub fn author(function: Oid) -> Option<Author> {
+    let cache = pg_sys::SysCacheIdentifier::PROCOID as i32;
+    // SAFETY: a look-up inside a transaction; the row is read before it is given back.
+    let (owner, language) = unsafe {
+        let row =
+            core::ptr::NonNull::new(pg_sys::SearchSysCache1(cache, function.into()))?.as_ptr();
+        let defined = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_proc>();
+        let found = (defined.proowner, defined.prolang.to_u32());
+        pg_sys::ReleaseSysCache(row);
+        found
+    };
+    Some(Author { is_superuser: is_superuser(owner), is_in_c: matches!(language, 12 | 13) })
+}
+
 /// Who owns the database.
 pub fn owner_of_database() -> Oid {
     // SAFETY: a catalog look-up inside a transaction; the database that this process is connected to exists.

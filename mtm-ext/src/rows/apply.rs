@@ -635,13 +635,14 @@ impl Applier {
                     let rel = self.open_relation(table, lock);
                     // Rewriting a row is no change of it.
                     let checked = self.rewriting > 0 && crate::ddl::was_emptied((*rel).rd_id);
+                    let compares = super::operator_classes::may_call();
                     if !self.targets[&self.described[table as usize]].calls {
                         // Not behind the look at the stamp: it may take a lock, and hear of a new index with that.
                         self.leave_path();
                     }
                     let target = target_mut(&mut self.targets, &self.described[table as usize]);
                     // An index may have come while it was looked at: CONCURRENTLY does not wait for our lock.
-                    target.calls |= !target.stamp.holds();
+                    target.calls |= compares || !target.stamp.holds();
                     let Target { calls, runs, .. } = *target;
                     if runs {
                         function_rights::refuse_left();

@@ -17,6 +17,8 @@ const CALLING: &str = "SELECT indexrelid FROM pg_catalog.pg_index AS i \
      JOIN pg_catalog.pg_class AS c ON c.oid = indexrelid \
      WHERE indrelid = $1 AND indislive AND NOT indisprimary AND NOT indisreplident \
        AND (indexprs IS NOT NULL OR indpred IS NOT NULL OR indisexclusion \
+         OR EXISTS (SELECT FROM pg_catalog.pg_opclass AS k JOIN pg_catalog.pg_amproc ON amprocfamily = opcfamily \
+           JOIN pg_catalog.pg_proc AS p ON p.oid = amproc WHERE k.oid = ANY (indclass) AND prolang NOT IN (12, 13)) \
          OR relam NOT IN (SELECT oid FROM pg_catalog.pg_am WHERE amname IN ('btree', 'hash')) \
            AND EXISTS (SELECT FROM pg_catalog.pg_attribute \
              WHERE attrelid = indrelid AND attnum = ANY (indkey) AND atttypid >= 16384))";

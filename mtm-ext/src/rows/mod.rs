@@ -31,6 +31,7 @@ mod nested_types;
 pub mod nobodys_name;
 mod object_names;
 mod open_table;
+mod operator_classes;
 mod own_tables;
 pub mod planner_policies;
 pub mod query_as_owner;

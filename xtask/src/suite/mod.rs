@@ -83,6 +83,7 @@ mod objects;
 mod older_state;
 mod on_the_side;
 mod one_node;
+mod operator_classes;
 mod optimistic;
 mod ordinary_roles;
 mod other_version;
@@ -256,6 +257,7 @@ const GROUPS: &[&[Check]] = &[
     on_the_side::CHECKS,
     changed_names::CHECKS,
     signatures::CHECKS,
+    operator_classes::CHECKS,
     nested_statements::CHECKS,
     renames::CHECKS,
     moved_fields::CHECKS,

@@ -13,10 +13,10 @@ WITH RECURSIVE named(class, oid, schema, name, owner) AS (
      CROSS JOIN LATERAL (
          SELECT classid, objid FROM pg_depend WHERE refclassid = f.class AND refobjid = f.oid
           UNION ALL
-         -- A table or type needs what its parts need: constraints, indexes, rules, partitions.
+         -- A whole needs what its parts need: constraints, indexes, rules, partitions, members of an operator family.
          SELECT refclassid, refobjid FROM pg_depend
           WHERE classid = f.class AND objid = f.oid AND deptype IN ('a', 'i')
-            AND refclassid IN ('pg_class'::regclass, 'pg_type'::regclass)
+            AND refclassid IN ('pg_class'::regclass, 'pg_type'::regclass, 'pg_opclass'::regclass, 'pg_opfamily'::regclass)
           UNION ALL
          -- When a table changes, the server may query those that refer to it.
          SELECT f.class, confrelid FROM pg_constraint WHERE f.class = 'pg_class'::regclass AND conrelid = f.oid AND contype = 'f'

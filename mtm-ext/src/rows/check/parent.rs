@@ -17,7 +17,7 @@ use crate::pg::parse::oids;
 use crate::rows::find::{ScanMemory, holder};
 use crate::rows::lock_wait::wait_for;
 use crate::rows::types::is_built_in;
-use crate::rows::{error, function_rights};
+use crate::rows::{error, function_rights, operator_classes};
 
 const KEY_SHARE: pg_sys::LockTupleMode::Type = pg_sys::LockTupleMode::LockTupleKeyShare;
 const LOCK: i32 = pg_sys::RowShareLock as i32;
@@ -357,10 +357,13 @@ impl Probe {
                     }
                 };
             }
+            // A receiver leaves the transaction to a worker as soon as one is really called.
+            let calls = !function_rights::leaves_functions() && operator_classes::may_call();
+            let (memory, table) = (self.memory, self.rel);
             loop {
                 pgrx::check_for_interrupts!();
-                let memory = self.memory;
-                match memory.within(|| self.look()) {
+                let mut look = || memory.within(|| self.look());
+                match if calls { function_rights::call(table, look) } else { look() } {
                     None => return false,
                     Some(Attempt::Held) => return true,
                     Some(Attempt::Again) => {}

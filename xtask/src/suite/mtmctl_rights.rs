@@ -188,8 +188,18 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
          CREATE POLICY hides ON code.u USING (witness()); CREATE VIEW code.lends WITH (security_invoker) AS TABLE code.u;
          CREATE MATERIALIZED VIEW code.filled AS SELECT witness() FROM code.lends";
     owner.run(code)?;
+    owner.run(
+        "CREATE FUNCTION code.orders(int, int) RETURNS int RETURN 0;
+         CREATE FUNCTION code.validates(text[], oid) RETURNS void LANGUAGE plpgsql AS 'BEGIN END'",
+    )?;
+    old.server.session(1)?.run(
+        "CREATE OPERATOR CLASS code.class FOR TYPE int USING btree AS FUNCTION 1 code.orders(int, int);
+         CREATE FOREIGN DATA WRAPPER wraps VALIDATOR code.validates;
+         CREATE AGGREGATE code.sums(int) (sfunc = code.orders, stype = int)",
+    )?;
     let mut named = vec!["asks", "calls on", "reads on", "t.given", "t.made", "code.partial"];
     let applies_as_superuser = crate::host::major() < 16;
+    named.extend(["code.class", "wraps", "code.sums"]);
     named.extend(["always on", "hides on", "code.lends", "code.filled"]);
     named.extend(["draws on", "code.!==", "code.hstore(code.pair)", "--trust-owners"]);
     let said = old.moves(&new, &[], false, &named)?;

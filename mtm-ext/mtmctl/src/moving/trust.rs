@@ -15,7 +15,8 @@ const APPLIES_AS_OWNER: u32 = 16;
 /// so they are read from the stored expressions. Triggers count where they fire when rows are applied.
 /// Materialized views count whoever owns them, with all that they read: their functions could make any of these.
 /// Operators count wherever they are: the planner puts one in the place of its negator or commutator.
-/// So do overloads of a function that is called: the dump has its name, and the new side chooses anew.
+/// So do operator classes, validators, and what superusers' functions, aggregates and base types are known to need;
+/// and overloads of a function that is called: the dump has its name, and the new side chooses anew.
 const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE NOT rolsuper), \
      refreshed(relation) AS (SELECT oid FROM pg_class WHERE relkind = 'm' \
        UNION SELECT d.refobjid FROM refreshed JOIN (SELECT tableoid, oid, ev_class FROM pg_rewrite WHERE ev_type = '1' \
@@ -36,6 +37,12 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
          FROM pg_range AS r JOIN pg_type AS t ON t.oid = r.rngtypid \
        UNION ALL SELECT tableoid, oid, oprowner, ':funcid ' || oprcode::oid FROM pg_operator \
        UNION ALL SELECT tableoid, oid, NULL, ':funcid ' || castfunc FROM pg_cast \
+       UNION ALL SELECT 'pg_opfamily'::regclass, amprocfamily, NULL, ':funcid ' || amproc::oid FROM pg_amproc WHERE oid >= 16384 \
+       UNION ALL SELECT tableoid, oid, NULL, ':funcid ' || fdwvalidator FROM pg_foreign_data_wrapper \
+       UNION ALL SELECT classid, objid, NULL, ':funcid ' || refobjid FROM pg_depend \
+         WHERE refclassid = 'pg_proc'::regclass AND (classid, objid) IN ( \
+           SELECT tableoid, oid FROM pg_proc WHERE oid >= 16384 AND proowner NOT IN (TABLE ordinary) \
+           UNION ALL SELECT tableoid, oid FROM pg_type WHERE oid >= 16384 AND typtype = 'b') \
        UNION ALL SELECT tableoid, oid, NULL, ':funcid ' || evtfoid FROM pg_event_trigger WHERE evtenabled <> 'D' \
        UNION ALL SELECT c.tableoid, c.oid, c.relowner, r.ev_action::text \
          FROM pg_rewrite AS r JOIN pg_class AS c ON c.oid = r.ev_class \

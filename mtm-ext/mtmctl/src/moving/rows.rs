@@ -23,6 +23,7 @@ const LET_GO_WITHIN: Duration = Duration::from_secs(70);
 const BEGIN: &str = "BEGIN; SET LOCAL lock_timeout = '2s';";
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS mtm_move.moment (number bigint PRIMARY KEY); \
      CREATE TABLE mtm_move.identity (relation text PRIMARY KEY, was \"char\" NOT NULL); \
+     ALTER TABLE mtm_move.identity ENABLE ROW LEVEL SECURITY; \
      CREATE PUBLICATION mtm_move FOR TABLE ONLY mtm_move.moment;";
 /// Rows of a published table that has no key can be changed only if the whole old row is logged.
 const KEYLESS: &str = "c.relreplident = 'n' OR c.relreplident = 'd' AND NOT EXISTS ( \
@@ -283,8 +284,9 @@ impl Follower {
     /// the order of their commits, so one that is made now is the last of them. `None` if that takes longer
     /// than `limit`.
     pub(super) fn catch_up(&mut self, limit: Duration) -> Result<Option<Duration>> {
-        let mark = "INSERT INTO mtm_move.moment SELECT coalesce(max(number), 0) + 1 FROM mtm_move.moment \
-             RETURNING number";
+        // Who may write all data on the new side could put a number there that he can foresee.
+        let mark =
+            "INSERT INTO mtm_move.moment VALUES ((random() * 2 ^ 52)::bigint) RETURNING number";
         let begun = Instant::now();
         let rows = self.old.ask(mark).context("could not ask the old side")?;
         let mark: u64 = first(rows).parse().context("unexpected answer")?;

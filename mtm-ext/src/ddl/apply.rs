@@ -242,7 +242,7 @@ fn execute(s: &Statement) {
     // The origin has checked the values of domains. Where rows may be computed, that is left out only when it must be.
     let unchecked = silence.is_some() && !is_alter_table
         || execution() == Execution::Committed && skip_statement::does_without();
-    let _unchecked = unchecked.then(rows::without_checks);
+    let _unchecked = (unchecked || silence.is_some()).then(|| rows::without_checks(unchecked));
     let _no_calls = (unchecked && silence.is_none()).then(forbid_calls);
     // SAFETY: a fresh tree and its text.
     if unsafe {

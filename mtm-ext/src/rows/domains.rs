@@ -6,9 +6,10 @@
 //! hidden while rows are read; schema changes executed here still find it. It is not even loaded for that: the
 //! server would compute what is constant in it, with functions of the domain's owner and the rights of the table's.
 
-use core::cell::{Cell, RefCell};
-use std::collections::{HashMap, HashSet};
+use core::cell::{Cell, OnceCell, RefCell};
+use std::collections::HashMap;
 
+use pgrx::PgMemoryContexts;
 use pgrx::pg_sys::{self, Oid};
 
 use super::invalidation::Stamp;
@@ -117,44 +118,108 @@ static mut NONE_TO_CHECK: Constraints = Constraints {
     references: 1 << 30,
 };
 
-/// Until what it returns is dropped, no value of any domain is checked. The server still sees which domains have
-/// constraints: that decides whether a table is rewritten for a new column.
-pub(crate) fn without_checks() -> Unchecked {
-    let (domains, constrained) = (all_domains(), with_constraints());
-    let has_constraints = |mut domain: Oid| {
-        while let Some((base, not_null)) = domains.get(&domain) {
-            if *not_null || constrained.contains(&domain) {
-                return true;
-            }
-            domain = *base;
-        }
-        false
+/// Constraints that no value passes, as long as the process lives.
+fn refusing() -> *mut Constraints {
+    thread_local!(static MADE: OnceCell<*mut Constraints> = const { OnceCell::new() });
+    // SAFETY: a list of one node, as the type cache makes them, in memory that is never freed.
+    let make = || unsafe {
+        let list = PgMemoryContexts::TopMemoryContext.switch_to(|_| {
+            let check = pg_sys::DomainConstraintState {
+                type_: pg_sys::NodeTag::T_DomainConstraintState,
+                constrainttype: pg_sys::DomainConstraintType::DOM_CONSTRAINT_CHECK,
+                name: c"of another role, which this node cannot do without".as_ptr().cast_mut(),
+                check_expr: pg_sys::makeBoolConst(false, false).cast(),
+                check_exprstate: core::ptr::null_mut(),
+            };
+            pg_sys::lappend(core::ptr::null_mut(), Box::into_raw(Box::new(check)).cast())
+        });
+        Box::into_raw(Box::new(Constraints { list, ..NONE_TO_CHECK }))
     };
+    MADE.with(|made| *made.get_or_init(make))
+}
+
+/// For a statement whose functions do not answer, until what it returns is dropped: constraints that the current user could
+/// drop check nothing, if he `skips_own`. The owners of others rely on them: these work, or let no value pass.
+///
+/// The server still sees which domains have constraints: that decides whether a table is rewritten for a new column.
+pub(crate) fn without_checks(skips_own: bool) -> Unchecked {
+    let (domains, constrained) = (all_domains(), with_constraints());
     // SAFETY: inside a transaction; what was found exists.
     unsafe {
         let unchecked = Unchecked::begin(&[]);
         for domain in domains.keys() {
-            let instead = has_constraints(*domain).then_some(&raw mut NONE_TO_CHECK);
-            hide(*domain, instead.unwrap_or_default().cast());
+            let chain = core::iter::successors(domains.get_key_value(domain), |(_, one)| {
+                domains.get_key_value(&one.base)
+            });
+            let (mut has_any, mut has_others, mut are_plain) = (false, false, true);
+            for (oid, one) in
+                chain.filter(|(oid, one)| one.not_null || constrained.contains_key(oid))
+            {
+                has_any = true;
+                has_others |= !pg_sys::has_privs_of_role(pg_sys::GetUserId(), one.owner);
+                are_plain &=
+                    constrained.get(oid).into_iter().flatten().all(|check| is_plain(*check, *oid));
+            }
+            if has_others && !are_plain {
+                hide(*domain, refusing().cast());
+            } else if skips_own && !has_others {
+                hide(*domain, has_any.then_some(&raw mut NONE_TO_CHECK).unwrap_or_default().cast());
+            }
         }
         unchecked
     }
 }
 
-/// Whether somebody has made a domain with a constraint in this database.
-pub(crate) fn has_checked_domains() -> bool {
-    with_constraints().into_iter().any(|domain| !types::is_built_in(domain))
+/// Whether a domain's constraint needs nothing but immutable functions of the server.
+fn is_plain(constraint: Oid, domain: Oid) -> bool {
+    /// pg_depend, and its index by what depends.
+    const DEPENDENCIES: (u32, u32) = (2608, 2673);
+    let cache = pg_sys::SysCacheIdentifier::CONSTROID as i32;
+    // SAFETY: inside a transaction. A row of pg_depend has what is needed in its fifth column; that of the constraint is
+    // read before it is given back.
+    unsafe {
+        let keys = [(1, CONSTRAINTS), (2, constraint)];
+        let by_dependent = Some(DEPENDENCIES.1.into());
+        if catalog::scan(DEPENDENCIES.0.into(), by_dependent, keys, core::ptr::null_mut(), |row| {
+            (*pg_sys::GETSTRUCT(row).cast::<[Oid; 5]>())[4] != domain
+        }) {
+            return false;
+        }
+        let row = pg_sys::SearchSysCache1(cache, constraint.into());
+        !row.is_null() && {
+            let (column, mut is_null) =
+                (pg_sys::get_attnum(CONSTRAINTS, c"conbin".as_ptr()), false);
+            let tree = pg_sys::SysCacheGetAttr(cache, row, column, &raw mut is_null);
+            let tree = (!is_null)
+                .then(|| pg_sys::stringToNode(pg_sys::text_to_cstring(tree.cast_mut_ptr())));
+            pg_sys::ReleaseSysCache(row);
+            tree.is_none_or(|tree| !pg_sys::contain_mutable_functions(tree.cast()))
+        }
+    }
 }
 
-/// Each domain with the type below it, and whether it is NOT NULL.
-fn all_domains() -> HashMap<Oid, (Oid, bool)> {
+/// Whether somebody has made a domain with a constraint in this database.
+pub(crate) fn has_checked_domains() -> bool {
+    with_constraints().into_keys().any(|domain| !types::is_built_in(domain))
+}
+
+struct Domain {
+    /// The type below it.
+    base: Oid,
+    not_null: bool,
+    owner: Oid,
+}
+
+fn all_domains() -> HashMap<Oid, Domain> {
     let mut domains = HashMap::new();
     // SAFETY: inside a transaction; rows of this catalog have this layout.
     unsafe {
         catalog::scan(pg_sys::TypeRelationId, None, [], core::ptr::null_mut(), |row| {
             let row = pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_type>();
             if (*row).typtype as u8 == pg_sys::TYPTYPE_DOMAIN {
-                domains.insert((*row).oid, ((*row).typbasetype, (*row).typnotnull));
+                let (base, not_null, owner) =
+                    ((*row).typbasetype, (*row).typnotnull, (*row).typowner);
+                domains.insert((*row).oid, Domain { base, not_null, owner });
             }
             false
         });
@@ -162,12 +227,13 @@ fn all_domains() -> HashMap<Oid, (Oid, bool)> {
     domains
 }
 
-/// Domains that have rows in `pg_constraint`.
-fn with_constraints() -> HashSet<Oid> {
-    const CONSTRAINTS: Oid = Oid::from_u32(2606);
+const CONSTRAINTS: Oid = Oid::from_u32(2606);
+
+/// Domains that have rows in `pg_constraint`, and those.
+fn with_constraints() -> HashMap<Oid, Vec<Oid>> {
     /// Its index that begins with the table, of which these have none.
     const BY_TABLE: Oid = Oid::from_u32(2665);
-    let mut domains = HashSet::new();
+    let mut domains = HashMap::<_, Vec<_>>::new();
     // SAFETY: inside a transaction; the catalog has these columns, which are never NULL, and is closed as it was opened.
     unsafe {
         let of_table = pg_sys::get_attnum(CONSTRAINTS, c"conrelid".as_ptr());
@@ -177,7 +243,8 @@ fn with_constraints() -> HashSet<Oid> {
         catalog::scan(CONSTRAINTS, Some(BY_TABLE), keys, core::ptr::null_mut(), |row| {
             let mut is_null = false;
             let domain = pg_sys::SPI_getbinval(row, (*table).rd_att, of_domain, &raw mut is_null);
-            domains.insert(Oid::from_u32(domain.value() as u32));
+            let constraint = *pg_sys::GETSTRUCT(row).cast::<Oid>();
+            domains.entry(Oid::from_u32(domain.value() as u32)).or_default().push(constraint);
             false
         });
         pg_sys::table_close(table, pg_sys::AccessShareLock as i32);

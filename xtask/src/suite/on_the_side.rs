@@ -42,6 +42,8 @@ checks!("on_the_side":
     types_within_types,
     no_policy_is_passed_without_functions,
     no_domain_is_passed_without_checks,
+    no_constant_gets_past_anothers_domain,
+    a_plain_check_of_another_keeps_nobody_out,
     no_local_row_is_rewritten_without_functions,
     nor_does_one_get_an_unchecked_default,
     no_setting_is_left_by_a_constant,
@@ -695,6 +697,52 @@ fn no_domain_is_passed_without_checks(a: &Arena) -> Result<()> {
     a.expect("SELECT count(*) FROM ots_domain.kept", "0")
 }
 
+/// His type has that domain in it on the returning node only. A silent function would let the value pass, too.
+fn no_constant_gets_past_anothers_domain(a: &Arena) -> Result<()> {
+    owner(a, "ots_constant")?
+        .run("CREATE TYPE w AS (a text); CREATE TABLE t(id int PRIMARY KEY, v text)")?;
+    a.run(
+        1,
+        "CREATE FUNCTION ots_constant.is_good(text) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN RETURN $1 <> 'bad'; END $$;
+         CREATE DOMAIN ots_constant.word AS text CHECK (ots_constant.is_good(VALUE))",
+    )?;
+    let field = |of| format!("ALTER TYPE ots_constant.w DROP ATTRIBUTE a, ADD ATTRIBUTE a {of}");
+    let three = a.cluster.node(3)?;
+    for (statement, undo) in [
+        ("CREATE VIEW v AS SELECT '(bad)'::w", "DROP VIEW ots_constant.v"),
+        ("ALTER TABLE t ALTER v SET DEFAULT '(bad)'::w::text", "DROP SCHEMA ots_constant CASCADE"),
+    ] {
+        admin(a, 3)?.run(&field("ots_constant.word"))?;
+        let since = std::fs::metadata(&three.log)?.len();
+        without_three(
+            a,
+            &format!("SET ROLE ots_constant; SET search_path = ots_constant; {statement}"),
+        )?;
+        let stayed = until("node 3 has had its last try", SOON, || {
+            Ok((said_since(three, since, "of another role")? > 0).then_some(()))
+        });
+        admin(a, 3)?.run(&field("text"))?;
+        all_are_online(a)?;
+        a.run(1, undo)?;
+        stayed?;
+    }
+    Ok(())
+}
+
+fn a_plain_check_of_another_keeps_nobody_out(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_plain")?;
+    executes_on_three(a, &session, "ots_plain")?;
+    a.run(1, "CREATE DOMAIN ots_plain.d AS int NOT NULL CHECK (VALUE > 0)")?;
+    session.run("CREATE TABLE t(id int PRIMARY KEY); INSERT INTO t VALUES (1)")?;
+    without_three(
+        a,
+        "SET ROLE ots_plain; SET search_path = ots_plain;
+         ALTER TABLE t ADD a d[] DEFAULT '{1}', ADD b text DEFAULT on_three('SELECT 1 / 0')",
+    )?;
+    all_are_online(a)?;
+    a.expect("SELECT a, b FROM ots_plain.t", "{1},x")
+}
+
 /// No other node has these values.
 fn no_local_row_is_rewritten_without_functions(a: &Arena) -> Result<()> {
     let session = owner(a, "ots_own")?;
@@ -711,7 +759,7 @@ fn no_local_row_is_rewritten_without_functions(a: &Arena) -> Result<()> {
 fn nor_does_one_get_an_unchecked_default(a: &Arena) -> Result<()> {
     let session = owner(a, "ots_silent")?;
     executes_on_three(a, &session, "ots_silent")?;
-    a.run(1, "CREATE DOMAIN ots_silent.word AS text CHECK (VALUE <> 'bad')")?;
+    session.run("CREATE DOMAIN ots_silent.word AS text CHECK (VALUE <> 'bad')")?;
     session.run("CREATE TABLE t (id int PRIMARY KEY); SELECT mtm.make_table_local('t')")?;
     a.run(3, "INSERT INTO ots_silent.t VALUES (1)")?;
     let add = "ALTER TABLE t ADD c word[] DEFAULT ARRAY[coalesce(on_three('SELECT 1 / 0'), 'bad')]";

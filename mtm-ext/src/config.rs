@@ -69,6 +69,9 @@ pub struct Changes {
     pub strangers: Vec<(NodeId, GenNum)>,
 }
 
+/// No backup is recent enough for a node whose number came back, until slots and sequences are ready for it.
+pub const UNFINISHED: Lsn = Lsn(u64::MAX);
+
 /// A node that is being added.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joining {
@@ -322,6 +325,15 @@ pub fn follow(text: &str) -> io::Result<()> {
 /// Whether this data directory belongs to a cluster.
 pub fn exists() -> bool {
     path(FILE).exists()
+}
+
+/// Whether a node, or one that is being added, is to go on from its slot here. Also in single-user mode.
+pub fn keeps_log_for(node: NodeId) -> bool {
+    let is_awaited = |one: &Joining| one.node == node && one.since != UNFINISHED;
+    let needs = |config: Config| {
+        config.set().contains(node) || config.changes.joining.iter().any(is_awaited)
+    };
+    read().map_or(true, |config| config.is_some_and(needs))
 }
 
 /// The configuration that waits for [`activate`], if there is one.

@@ -70,6 +70,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     leave_nothing_open: worker::leave_nothing_open,
     note_stop: durable::note_stop,
     require_admission: identity::require_admission,
+    keeps_log_for: config::keeps_log_for,
 };
 
 /// Called by PostgreSQL when the library is loaded.
@@ -86,6 +87,7 @@ extern "C-unwind" fn _PG_init() {
     guc::init();
     pg::sys::reserve_settings(c"multimaster");
     plugin::slot_limits::take_limits();
+    plugin::readers::init();
     pg::shmem::init();
     transaction::events::init();
     ddl::init();

@@ -11,7 +11,7 @@ use crate::pg::bgworker::{self, Caught};
 use crate::pg::{conn, proc, shmem, wal};
 use crate::report;
 use core::panic::AssertUnwindSafe;
-use mtm_core::{Lsn, NodeId, NodeSet};
+use mtm_core::{NodeId, NodeSet};
 use mtm_node::changes::Numbers;
 use pgrx::prelude::*;
 
@@ -137,12 +137,9 @@ fn refuse_twin(config: &config::Config, connstr: &str) {
     }
 }
 
-/// No backup is recent enough for a node whose number came back, until slots and sequences are ready for it.
-const UNFINISHED: Lsn = Lsn(u64::MAX);
-
 /// A crash leaves nobody to take back what was begun.
 pub(super) fn refuse_unfinished(joining: &Joining) {
-    if joining.since == UNFINISHED {
+    if joining.since == config::UNFINISHED {
         let node = joining.node;
         refuse(
             format!("mtm.add_node() has not come to its end for node {node}"),
@@ -427,7 +424,7 @@ fn expect_node(node_id: i32, conninfo: &str, stride: i32, used: i64) {
         refuse_value("the arguments are not what mtm.add_node() gives", "")
     };
     check_io(config::change(|config| {
-        let since = if config.holder(node) == 0 { wal::inserted() } else { UNFINISHED };
+        let since = if config.holder(node) == 0 { wal::inserted() } else { config::UNFINISHED };
         let joining = Joining { node, since, conninfo: conninfo.to_owned() };
         config.changes.stride = stride;
         config.changes.used = used;

@@ -80,6 +80,8 @@ pub struct Callbacks {
     pub note_stop: fn(),
     /// An ERROR if this node, which wants our log, does not let us connect.
     pub require_admission: fn(NodeId),
+    /// Whether a node, or one that is being added, is to go on from its slot here.
+    pub keeps_log_for: fn(NodeId) -> bool,
 }
 
 static CALLBACKS: OnceLock<Callbacks> = OnceLock::new();

@@ -70,10 +70,16 @@ pub fn position_is_known() {
 
 /// Whose stream this walsender serves, if it is a peer's.
 pub fn streams_to() -> Option<mtm_core::NodeId> {
-    // SAFETY: a walsender has the slot that it streams from; the name ends with a zero byte.
+    // SAFETY: a variable of this process.
+    slot_is_for().filter(|_| unsafe { pg_sys::am_walsender })
+}
+
+/// The node after which the slot of this process is named.
+pub fn slot_is_for() -> Option<mtm_core::NodeId> {
+    // SAFETY: null, or a slot that this process has; the name ends with a zero byte.
     let name = unsafe {
         let slot = pg_sys::MyReplicationSlot;
-        if slot.is_null() || !pg_sys::am_walsender {
+        if slot.is_null() {
             return None;
         }
         core::ffi::CStr::from_ptr((*slot).data.name.data.as_ptr()).to_string_lossy().into_owned()

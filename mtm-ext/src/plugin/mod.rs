@@ -21,6 +21,7 @@ mod memory;
 mod moves;
 mod options;
 pub mod parts;
+pub mod readers;
 mod recovery;
 mod shared;
 pub mod slot_limits;
@@ -72,6 +73,7 @@ unsafe extern "C-unwind" fn startup(
     options: *mut pg_sys::OutputPluginOptions,
     is_init: bool,
 ) {
+    readers::admit(is_init);
     // SAFETY: PostgreSQL's arguments; the box is freed in `shutdown`.
     unsafe {
         let wanted = options::read((*ctx).output_plugin_options);

@@ -43,11 +43,15 @@ fn emit_bytes(transactional: bool, prefix: &[u8], message: &[u8], flush: bool) -
     emit(OF_BYTES.into(), transactional, prefix, message, flush)
 }
 
+/// Whether messages with this prefix are the nodes'. The server reads it up to a zero byte.
+pub(crate) fn is_reserved(prefix: &[u8]) -> bool {
+    matches!(prefix.strip_prefix(PREFIX.as_bytes()), Some([] | [b'-' | 0, ..]))
+}
+
 /// Superusers are refused, too: theirs may be the function that takes the prefix from somebody's row.
 fn emit(function: Oid, transactional: bool, prefix: &[u8], message: &[u8], flush: bool) -> i64 {
     rights::require_call(function);
-    // The server reads it up to a zero byte.
-    if matches!(prefix.strip_prefix(PREFIX.as_bytes()), Some([] | [b'-' | 0, ..])) {
+    if is_reserved(prefix) {
         report::error(
             PgSqlErrorCode::ERRCODE_RESERVED_NAME,
             format!("message prefix \"{}\" is reserved", String::from_utf8_lossy(prefix)),

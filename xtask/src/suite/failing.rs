@@ -665,9 +665,13 @@ fn cut_off_and_made_anew(a: &Arena) -> Result<()> {
     stays_out(a, 3, &words)?;
     // Who makes the slot by hand does not make up for what is missing.
     for id in [1, 2] {
-        admin(a, id)?.run(
-            "SELECT pg_create_logical_replication_slot('mtm_slot_3', 'multimaster', false, true)",
-        )?;
+        for call in [
+            "pg_create_logical_replication_slot('mtm_slot_3', 'multimaster', false, true)",
+            &format!("pg_copy_logical_replication_slot('mtm_slot_{}', 'mtm_slot_3')", 3 - id),
+        ] {
+            let refused = admin(a, id)?.refused(&format!("SELECT {call}"))?;
+            ensure!(refused.state == "42939", "{refused}");
+        }
     }
     three.stop()?;
     three.start()?;

@@ -77,6 +77,7 @@ mod nested_statements;
 mod newer;
 mod newer_copies;
 mod no_more_rights;
+mod node_slots;
 mod notify;
 mod numbers;
 mod objects;
@@ -260,6 +261,7 @@ const GROUPS: &[&[Check]] = &[
     operator_classes::CHECKS,
     nested_statements::CHECKS,
     renames::CHECKS,
+    node_slots::CHECKS,
     moved_fields::CHECKS,
     dropped_meanwhile::CHECKS,
     first_effect::CHECKS,

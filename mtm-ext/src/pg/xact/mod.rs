@@ -19,7 +19,7 @@ pub use locks::{
     rewrites_catalogs, row_locked_relations, tables_locked_by, times_row_locked,
 };
 pub use process::{
-    application_name, is_application, is_applying, is_autovacuum, is_ordinary_process,
+    READER, application_name, is_application, is_applying, is_autovacuum, is_ordinary_process,
     is_subscriber, my_database, set_applying,
 };
 

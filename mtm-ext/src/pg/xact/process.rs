@@ -29,7 +29,7 @@ pub fn is_subscriber() -> bool {
 }
 
 /// Who reads a node's log for a peer.
-const READER: &core::ffi::CStr = c"mtm_receiver";
+pub const READER: &core::ffi::CStr = c"mtm_receiver";
 
 /// Whether this process is one whose transactions may be announced at all. Others than nodes may use
 /// SQL in a session for replication, and so may an event trigger when they log in.

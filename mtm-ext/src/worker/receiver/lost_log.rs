@@ -38,7 +38,7 @@ fn is_slot_lost(origin: NodeId) -> bool {
         let mut conn = Conn::connect(&shmem::conninfo(origin), &extra, 5)?;
         conn.limit_waits(Some(10_000_000)); // the network may swallow what the server says
         let usable = "SELECT 1 FROM pg_catalog.pg_replication_slots \
-            WHERE slot_name = $1::text AND wal_status IS DISTINCT FROM 'lost'";
+            WHERE slot_name = $1::text AND plugin = 'multimaster' AND wal_status IS DISTINCT FROM 'lost'";
         Ok(conn.query(usable, &[&format!("mtm_slot_{me}")])?.is_empty())
     };
     ask().unwrap_or(false)

@@ -22,15 +22,19 @@ pub fn note() {
 pub fn compare() {
     let noted = file::read(STOPPED).ok().flatten();
     let noted = noted.and_then(|bytes| String::from_utf8(bytes).ok()?.trim().parse::<u64>().ok());
-    if let (Some(noted), Some(now)) = (noted, control_file::stopped_before())
-        && now > noted
+    let written = noted.and_then(|noted| match control_file::stopped_before() {
+        Some(now) => (now > noted)
+            .then(|| format!("{} transaction(s), autovacuum's among them, have", now - noted)),
+        // It was not shut down after that run, so the control file does not know.
+        None => Some("transactions may have".to_owned()),
+    });
+    if let Some(written) = written
         && matches!(file::read(STAYS_OUT), Ok(None))
     {
         let why = format!(
-            "this server has run without the library \"multimaster\", and {} transaction(s), autovacuum's \
-             among them, have written meanwhile, which no other node knows of; compare its data with \
-             another node's, make them equal and run SELECT mtm.return_to_cluster() here, or {}",
-            now - noted,
+            "this server has run without the library \"multimaster\", and {written} written meanwhile, which no \
+             other node knows of; compare its data with another node's, make them equal and run SELECT \
+             mtm.return_to_cluster() here, or {}",
             crate::health::replacement_here()
         );
         stay_out("differs", &why);

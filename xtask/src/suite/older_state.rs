@@ -240,6 +240,16 @@ fn written_without_the_library(a: &Arena) -> Result<()> {
     session.run("DELETE FROM o_plain")?;
     session.run("SELECT mtm.return_to_cluster()")?;
     all_are_online(a)?;
+    // Also if that run ends with a crash.
+    load("")?;
+    admin(a, 3)?.run("INSERT INTO o_plain VALUES (2)")?;
+    three.kill()?;
+    three.configure(&[("shared_preload_libraries".to_owned(), "multimaster".to_owned())])?;
+    three.start()?;
+    stays_out(a, 3, &words)?;
+    admin(a, 3)?.run("DELETE FROM o_plain")?;
+    admin(a, 3)?.run("SELECT mtm.return_to_cluster()")?;
+    all_are_online(a)?;
     a.expect("SELECT count(*) FROM o_plain", "0")
 }
 

@@ -7,7 +7,7 @@ use super::if_exists::{does_nothing, drops_nothing};
 use super::local_statements::{self, Reach};
 use super::shipment::{Shipment, shipment};
 use super::temporary::{Temporary, temporary};
-use super::text_checks::{check_meaning, check_text};
+use super::text_checks::{check_escapes, check_meaning, check_text};
 use super::{
     concurrently, context, create_table_as, emit, from_current, import_foreign_schema,
     mark_replicable, owned_objects, passwords, revoked_rights,
@@ -273,6 +273,7 @@ pub(super) unsafe fn announce_global(stmt: *mut pg_sys::Node, text: Vec<u8>) {
     let text = unsafe { passwords::text(stmt) }.unwrap_or(text);
     // SAFETY: as above.
     unsafe { check_text(stmt, &text) };
+    check_escapes(&text);
     let mut settings = context::settings();
     context::keep_common(&mut settings);
     // SAFETY: as above.

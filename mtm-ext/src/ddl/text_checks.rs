@@ -2,7 +2,9 @@
 
 use super::passwords;
 use crate::pg::parse::{c_text, parse_one, tag};
+use crate::pg::{encoding, shmem};
 use crate::report;
+use core::sync::atomic::Ordering;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag};
 
@@ -44,6 +46,25 @@ pub(super) unsafe fn check_meaning(stmt: *mut pg_sys::Node, text: &[u8]) {
             "cannot replicate a statement that was read with other settings",
             "The server has read it before a SET in the same string, and other nodes would read it afterwards.",
             "Send SET by itself, before the statement.",
+        );
+    }
+}
+
+/// Other nodes read a statement about roles in the replicated database, where an escape may stand for other bytes.
+pub(super) fn check_escapes(text: &[u8]) {
+    let has = |part: &[u8]| text.windows(part.len()).any(|one| one.eq_ignore_ascii_case(part));
+    // SAFETY: a setting of this process.
+    let reads_backslashes = has(b"e'") || unsafe { !pg_sys::standard_conforming_strings };
+    let is_code = |two: &[u8]| matches!(two, [b'\\', b'x' | b'u' | b'U' | b'2'..=b'7']);
+    let has_escape =
+        has(b"u&'") || has(b"u&\"") || reads_backslashes && text.windows(2).any(is_code);
+    if has_escape && !encoding::is_that_of(shmem::header().database.load(Ordering::Relaxed).into())
+    {
+        report::error(
+            PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+            "cannot replicate a statement with escapes from a database with another encoding",
+            "",
+            "Give it in the replicated database.",
         );
     }
 }

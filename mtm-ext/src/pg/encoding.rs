@@ -17,6 +17,20 @@ pub fn converts() -> bool {
     encoding != pg_enc::PG_UTF8 as c_int && encoding != pg_enc::PG_SQL_ASCII as c_int
 }
 
+/// Whether another database has the encoding of this one, or is gone. Inside a transaction.
+pub fn is_that_of(database: Oid) -> bool {
+    let cache = pg_sys::SysCacheIdentifier::DATABASEOID as c_int;
+    // SAFETY: a cache look-up; the row is read before it is given back.
+    unsafe {
+        let row = pg_sys::SearchSysCache1(cache, database.into());
+        row.is_null() || {
+            let theirs = (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_database>()).encoding;
+            pg_sys::ReleaseSysCache(row);
+            theirs == pg_sys::GetDatabaseEncoding()
+        }
+    }
+}
+
 /// A text of the database as a string.
 pub fn as_utf8(text: &[u8]) -> String {
     String::from_utf8_lossy(&convert(text, pg_sys::pg_server_to_any)).into_owned()

@@ -4,10 +4,12 @@ use super::arena::Arena;
 use super::checks;
 use crate::cluster::Kind;
 use crate::server::DATABASE;
+use crate::session::Session;
 use anyhow::{Result, ensure};
 
 checks!("encodings":
     latin1,
+    escapes_from_another_database,
     another_order_than_unicode,
 );
 
@@ -25,6 +27,22 @@ const BEFORE: &str = "CREATE TABLE déjà(numéro serial); INSERT INTO déjà DE
 
 fn latin1(a: &Arena) -> Result<()> {
     encoded(a, "LATIN1", &[set_logged, prepared, made_local, schema_changes, sequences, repairs])
+}
+
+/// Roles are common to all databases, and their names are kept as bytes.
+fn escapes_from_another_database(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE DATABASE en_latin TEMPLATE template0 ENCODING 'LATIN1' LOCALE 'C'")?;
+    let session = Session::open(&format!("{} dbname=en_latin", a.cluster.node(1)?.conninfo()))?;
+    session.run(r"CREATE ROLE en_plain; COMMENT ON ROLE en_plain IS 'C:\Users'")?;
+    for statement in [r#"CREATE ROLE U&"\00e9""#, r"COMMENT ON ROLE en_plain IS E'\xe9'"] {
+        let refused = session.refused(statement)?;
+        ensure!(refused.state == "0A000", "{refused}");
+    }
+    session.run("DROP ROLE en_plain")?;
+    a.run(1, "DROP DATABASE en_latin (FORCE)").map(drop)
 }
 
 fn set_logged(a: &Arena) -> Result<()> {

@@ -184,12 +184,11 @@ pub(crate) fn is_local(relation: pg_sys::Oid) -> bool {
 
 /// Whether it is a table in which every node keeps its own rows: writing there alone concerns nobody.
 pub(super) fn is_bookkeeping(relation: pg_sys::Oid) -> bool {
-    // SAFETY: cache look-ups that return copies or NULL.
-    let (schema, name) = unsafe {
-        let schema = pg_sys::get_namespace_name(pg_sys::get_rel_namespace(relation));
-        (bytes(schema), bytes(pg_sys::get_rel_name(relation)))
-    };
-    crate::rows::is_bookkeeping(&schema, &name)
+    // SAFETY: cache look-ups that return 0, a copy or NULL. Each write asks, so nothing is copied for other schemas.
+    unsafe {
+        pg_sys::get_rel_namespace(relation) == pg_sys::get_namespace_oid(c"mtm".as_ptr(), true)
+            && crate::rows::is_bookkeeping(b"mtm", &bytes(pg_sys::get_rel_name(relation)))
+    }
 }
 
 /// Also of a partition that is being detached, for which the server's own function finds none.

@@ -158,6 +158,7 @@ extern "C-unwind" fn note(
         }
         // Also for children of the tables that are named, and for those that refer to them.
         pg_sys::ObjectAccessType::OAT_TRUNCATE => {
+            super::own_objects::check_written(object);
             side_effects::check_truncate(object);
             super::announce_truncated(&[object]);
             if writes_past_cluster::is_past() && writes_past_cluster::has_replicated_rows(object) {

@@ -1,8 +1,8 @@
-//! Ordinary roles attach nothing to the extension's own objects, whatever they were granted: with a superuser's rights
+//! Ordinary roles write and attach nothing to the extension's own objects, whatever they were granted: with a superuser's rights
 //! the nodes write its tables, and call its functions by name.
 
 use super::{applying, local_tables};
-use crate::pg::{catalog, rights};
+use crate::pg::{catalog, parse, rights};
 use crate::report;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
@@ -23,6 +23,50 @@ pub(super) fn check(class: Oid, object: Oid) {
             PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
             format!("must be superuser to put {what} of multimaster"),
             "The nodes would use it with the rights of a superuser.",
+            "",
+        );
+    }
+}
+
+/// A query that writes is about to run.
+#[pgrx::pg_guard]
+pub(super) unsafe extern "C-unwind" fn check_query(plan: *const pg_sys::PlannedStmt) {
+    // SAFETY: the server's plan.
+    unsafe { parse::written_relations(plan) }.for_each(check_written);
+}
+
+/// # Safety
+/// `stmt` is a utility statement that is about to run.
+pub(super) unsafe fn check_statement(stmt: *const pg_sys::Node) {
+    let copy = stmt.cast::<pg_sys::CopyStmt>();
+    // SAFETY: read as what its tag says.
+    unsafe {
+        if parse::tag(stmt) == pg_sys::NodeTag::T_CopyStmt
+            && (*copy).is_from
+            && crate::rows::is_bookkeeping(b"mtm", &parse::bytes((*(*copy).relation).relname))
+        {
+            // What stands before ours on the path may be gone when the server looks.
+            let (name, ours) =
+                (&*(*copy).relation, pg_sys::get_namespace_oid(c"mtm".as_ptr(), true));
+            let may_mean_ours = match name.schemaname.is_null() {
+                true => pg_sys::list_member_oid(pg_sys::fetch_search_path(false), ours),
+                false => parse::bytes(name.schemaname) == b"mtm",
+            };
+            if may_mean_ours {
+                check_written(pg_sys::get_relname_relid(name.relname, ours));
+            }
+        }
+    }
+}
+
+/// Policies do not stop who may write all data and passes them.
+pub(super) fn check_written(table: Oid) {
+    if !rights::is_superuser(rights::User::current().role()) && local_tables::is_bookkeeping(table)
+    {
+        report::error(
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            "must be superuser to write to a table of multimaster",
+            "",
             "",
         );
     }

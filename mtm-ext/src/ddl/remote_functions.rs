@@ -45,6 +45,9 @@ unsafe fn run_everywhere(desc: *mut pg_sys::QueryDesc, mut wanted: compat::Wante
             // What a WITH has not changed by the end of the query, the server would change then.
             (*(*desc).estate).es_auxmodifytables = core::ptr::null_mut();
         }
+        if !(*(*desc).plannedstmt).resultRelations.is_null() {
+            super::own_objects::check_query((*desc).plannedstmt);
+        }
         if deferred_triggers::may_be_left() {
             deferred_triggers::check_query(desc);
         }

@@ -138,6 +138,7 @@ unsafe extern "C-unwind" fn before(
             writes_past_cluster::locks(crate::transaction::statement_hooks::transaction());
         }
         two_phase_statements::check_name((*pstmt).utilityStmt);
+        super::own_objects::check_statement((*pstmt).utilityStmt);
         super::interpreters::check_statement((*pstmt).utilityStmt);
         super::deferred_triggers::check_statement((*pstmt).utilityStmt);
         super::maintenance::flush_for_vacuum((*pstmt).utilityStmt);

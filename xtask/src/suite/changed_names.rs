@@ -707,10 +707,21 @@ fn notes_of_nodes_are_no_data(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE cn_noted (id serial)")?;
     let counts = "SELECT (SELECT count(*) FROM mtm.sequence_definitions), (SELECT count(*) FROM mtm.full_identities)";
     let before = a.ask(1, counts)?;
-    a.run(
-        1,
-        "SET ROLE pg_write_all_data; DELETE FROM mtm.sequence_definitions; DELETE FROM mtm.full_identities",
-    )?;
+    a.run(1, "CREATE ROLE cn_passes BYPASSRLS IN ROLE pg_write_all_data; GRANT TRUNCATE ON mtm.full_identities TO cn_passes")?;
+    let session = a.on(1)?;
+    session.run("SET ROLE cn_passes")?;
+    let errors = [
+        session.run("DELETE FROM mtm.sequence_definitions").err(),
+        session.run("TRUNCATE mtm.full_identities").err(),
+        session.run("UPDATE mtm.recovered_progress SET remote_lsn = 1").err(),
+        session.run("WITH gone AS (DELETE FROM mtm.recovered_progress) SELECT").err(),
+        session.copy_in("COPY mtm.recovered_progress FROM STDIN", "").err(),
+    ];
+    a.run(1, "REVOKE ALL ON mtm.full_identities FROM cn_passes; DROP ROLE cn_passes")?;
+    ensure!(
+        errors.iter().all(|one| one.as_ref().is_some_and(|e| e.state == "42501")),
+        "{errors:?}"
+    );
     let after = a.ask(1, &format!("SET ROLE pg_read_all_data; {counts}"))?;
     ensure!(after == before && !before.starts_with("0,"), "{before}, then {after}");
     a.run(1, "DROP TABLE cn_noted").map(drop)

@@ -95,6 +95,21 @@ pub(super) unsafe fn command_tag(stmt: *mut pg_sys::Node) -> &'static str {
     name.to_str().unwrap_or("")
 }
 
+/// Says what the server would say in a moment, before anything is locked or moved for the statement.
+///
+/// # Safety
+/// `stmt` is a utility statement.
+pub(super) unsafe fn refuse_if_read_only(stmt: *mut pg_sys::Node) {
+    // SAFETY: the caller's promise; a variable of this process.
+    unsafe {
+        if pg_sys::XactReadOnly && scope(command_tag(stmt)) != Scope::Local {
+            pg_sys::PreventCommandIfReadOnly(pg_sys::GetCommandTagName(pg_sys::CreateCommandTag(
+                stmt,
+            )));
+        }
+    }
+}
+
 /// Statements of a global kind that need not, or must not, be executed elsewhere.
 pub(super) unsafe fn concerns_nobody(stmt: *mut pg_sys::Node) -> bool {
     // SAFETY: each arm reads the node as what its tag says.

@@ -88,6 +88,7 @@ mod remote_functions;
 mod replay_timeout;
 mod retry_without_functions;
 mod revoked_rights;
+mod role_rights;
 mod sequence_holders;
 mod session;
 mod sets;
@@ -135,7 +136,7 @@ pub(crate) use skip_statement::{
 pub(crate) use statement_stack::{rolled_back, subtransaction_ended};
 pub(crate) use table_rewrite::{forget_emptied, was_emptied};
 pub(crate) use temporary_dependencies::is_temporary;
-pub(crate) use touched_relations::{Touched, unnoted};
+pub(crate) use touched_relations::{Touched, touch, unnoted};
 pub(crate) use truncated_tables::{
     announce_truncated, expect_truncated, is_truncated_on_origin, refuse_truncate,
 };

@@ -22,8 +22,13 @@ pub(super) unsafe fn with_verifier(
         let stmt = (*copy).utilityStmt;
         let (name, password) = (role_name(stmt)?, plain_password(stmt)?);
         let text = (*password).sval;
-        // A library that checks passwords wants to see this one; the server will show it ours.
-        if let Some(check) = pg_sys::check_password_hook {
+        // A library that checks passwords wants to see this one; the server will show it ours. Not if the
+        // server refuses first: it may remember passwords, and confirm a guess.
+        if let Some(check) = pg_sys::check_password_hook
+            && !super::role_rights::is_denied(stmt)
+            && (tag(stmt) != NodeTag::T_CreateRoleStmt
+                || pg_sys::get_role_oid(name, true) == pg_sys::InvalidOid)
+        {
             let kind = pg_sys::PasswordType::PASSWORD_TYPE_PLAINTEXT;
             let forever = pg_sys::Datum::from(0);
             crate::ffi::pg_guard_ffi_boundary(|| check(name, text, kind, forever, true));

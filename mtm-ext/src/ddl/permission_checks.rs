@@ -19,6 +19,8 @@ pub(super) enum Right {
     Refresh,
     /// As REINDEX, of one index or of all in a schema or the database.
     Rebuild,
+    /// As REINDEX INDEX.
+    Reindex,
     /// As DROP.
     Drop,
 }
@@ -67,6 +69,7 @@ pub(super) fn has(relation: Oid, right: Right, role: Oid) -> bool {
                     || owns_schema()
                     || pg_sys::has_privs_of_role(role, rights::owner_of_database())
             }
+            Right::Reindex => compat::may_maintain_index(relation, role),
             Right::Drop => owns() || owns_schema(),
         }
     }

@@ -20,7 +20,7 @@ thread_local! {
     static TOUCHED: RefCell<Vec<Touch>> = const { RefCell::new(Vec::new()) };
 }
 
-pub(super) fn touch(relation: pg_sys::Oid, created: bool) {
+pub(crate) fn touch(relation: pg_sys::Oid, created: bool) {
     // SAFETY: reads the state of this process' transaction.
     let level = unsafe { pg_sys::GetCurrentTransactionNestLevel() };
     TOUCHED.with_borrow_mut(|touched| touched.push(Touch { relation, created, level }));

@@ -155,7 +155,10 @@ unsafe extern "C-unwind" fn before(
         return Begun { course: Course::Done, ..nothing };
     }
     // SAFETY: the server's argument.
-    unsafe { lock_holders::lock_shared((*pstmt).utilityStmt) };
+    unsafe {
+        classify::refuse_if_read_only((*pstmt).utilityStmt);
+        lock_holders::lock_shared((*pstmt).utilityStmt);
+    }
     let applying = applying::running();
     let origin = !applying && session::replicates();
     // SAFETY: reads a variable of the session.
@@ -599,15 +602,15 @@ unsafe fn open_sequence(stmt: *const pg_sys::Node) {
     if unsafe { tag(stmt) } != NodeTag::T_AlterSeqStmt {
         return;
     }
-    // SAFETY: its options are DefElem nodes. ALTER SEQUENCE locks and looks again itself in a moment.
-    let (relid, keeps_values) = unsafe {
-        let alter = stmt.cast::<pg_sys::AlterSeqStmt>();
+    let alter = stmt.cast::<pg_sys::AlterSeqStmt>();
+    // SAFETY: its options are DefElem nodes.
+    let keeps_values = unsafe {
         let mut options = parse::elements::<pg_sys::DefElem>((*alter).options).into_iter();
-        let keeps_values = options.all(|option| parse::bytes((*option).defname) == b"owned_by");
-        (parse::look_up((*alter).sequence), keeps_values)
+        options.all(|option| parse::bytes((*option).defname) == b"owned_by")
     };
     // Each change of the definition makes a new file, and dumps say OWNED BY of nearly all sequences.
-    if relid != pg_sys::InvalidOid && !keeps_values {
-        sequences::open(relid);
+    if !keeps_values {
+        // SAFETY: a name of the parser.
+        sequences::open(|| unsafe { parse::look_up((*alter).sequence) });
     }
 }

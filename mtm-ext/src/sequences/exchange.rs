@@ -12,7 +12,7 @@ use crate::pg::catalog::{self, Known, names, qualified_name};
 use crate::pg::conn::ConnError;
 use crate::pg::encoding::as_utf8;
 use crate::pg::spi::Spi;
-use crate::pg::{compat, parse, session, shmem};
+use crate::pg::{compat, parse, rights, session, shmem};
 use crate::report;
 use crate::transaction::peer_sessions;
 use core::cell::RefCell;
@@ -38,6 +38,7 @@ pub(crate) unsafe fn before_alter(relid: pg_sys::Oid, options: *mut pg_sys::List
     if !super::is_alterable(relid) {
         return;
     }
+    let user = rights::User::current().role();
     let _superuser = Superuser::begin();
     let (record, Some(catalog)) = (recorded(relid), definition_if_there(relid)) else { return };
     let old = record.map_or(catalog, |record| record.user);
@@ -51,7 +52,8 @@ pub(crate) unsafe fn before_alter(relid: pg_sys::Oid, options: *mut pg_sys::List
         (true, true) => record.is_none_or(|record| record.is_in(&catalog)),
         _ => false,
     };
-    if same || !lock(relid) {
+    // SAFETY: it exists, and is locked. It may have got another owner during the wait.
+    if same || !lock(relid) || unsafe { !compat::is_owner_of_relation(relid, user) } {
         return;
     }
     let Some(used) = farthest(relid, &old, &new) else {

@@ -196,13 +196,20 @@ pub(crate) fn adjust_touched(touched: &Touched, announce: bool) {
     }
 }
 
-/// Gives the sequence back the definition its user knows, until it is adjusted again.
-pub(crate) fn open(relid: pg_sys::Oid) {
-    if share().is_none() || !is_alterable(relid) {
-        return;
+/// Gives a sequence back the definition its user knows, until it is adjusted again.
+pub(crate) fn open(find: impl Fn() -> pg_sys::Oid) {
+    let mut locked = pg_sys::InvalidOid;
+    // Name and owner may change while the lock is waited for.
+    while let Some(relid) = Some(find()).filter(|one| share().is_some() && is_alterable(*one)) {
+        if relid == locked {
+            // Also if the server finds another one after all, as when a schema is renamed.
+            crate::ddl::touch(relid, false);
+            let _superuser = Superuser::begin();
+            return restore(relid);
+        }
+        lock(relid);
+        locked = relid;
     }
-    let _superuser = Superuser::begin();
-    restore(relid);
 }
 
 fn restore(relid: pg_sys::Oid) {

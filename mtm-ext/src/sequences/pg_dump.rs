@@ -4,7 +4,7 @@
 use super::{Superuser, is_permanent_sequence, last_value, recorded, share};
 use crate::pg::catalog::{self, Known};
 use crate::pg::conn::{Conn, ConnError};
-use crate::pg::{compat, proc, shmem};
+use crate::pg::{compat, proc, rights, shmem};
 use crate::report;
 use crate::transaction::peer_sessions;
 use core::ffi::{CStr, c_char};
@@ -62,6 +62,9 @@ pub(super) fn may_read(sequence: pg_sys::Oid) -> bool {
 fn sequence_data(
     sequence: pg_sys::Oid,
 ) -> TableIterator<'static, (name!(last_value, Option<i64>), name!(is_called, Option<bool>))> {
+    if compat::SEQUENCE_DATA != pg_sys::InvalidOid {
+        rights::require_call(compat::SEQUENCE_DATA);
+    }
     let readable = is_permanent_sequence(sequence) && may_read(sequence);
     let at = readable.then(|| position(sequence).unwrap_or_else(|| last_value::read(sequence)));
     TableIterator::once((at.map(|at| at.last), at.map(|at| at.called)))

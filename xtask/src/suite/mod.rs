@@ -97,6 +97,7 @@ mod peers;
 mod promises;
 mod recipes;
 mod referee;
+mod refused_first;
 mod remote_calls;
 mod renames;
 mod renewal;
@@ -260,6 +261,7 @@ const GROUPS: &[&[Check]] = &[
     signatures::CHECKS,
     operator_classes::CHECKS,
     nested_statements::CHECKS,
+    refused_first::CHECKS,
     renames::CHECKS,
     node_slots::CHECKS,
     moved_fields::CHECKS,

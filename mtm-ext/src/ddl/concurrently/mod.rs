@@ -351,6 +351,13 @@ pub(super) unsafe fn repair(pstmt: *const pg_sys::PlannedStmt, top_level: bool) 
     }
     // SAFETY: as the server does before this statement.
     unsafe { pg_sys::PreventInTransactionBlock(top_level, c"REINDEX CONCURRENTLY".as_ptr()) };
+    // SAFETY: the caller's promise. From version 17 on the server fires them for this statement, and they may forbid it.
+    unsafe {
+        let stmt = (*pstmt).utilityStmt;
+        if pg_sys::command_tag_event_trigger_ok(pg_sys::CreateCommandTag(stmt)) {
+            pg_sys::EventTriggerDDLCommandStart(stmt);
+        }
+    }
     let step = || {
         let text = build_step(index).unwrap_or_else(|| steps::dropped_meanwhile());
         context::statement(text, Rows::Ordinary, Flags::NONE)
@@ -386,9 +393,14 @@ unsafe fn invalid_target(stmt: *const pg_sys::Node) -> Option<pg_sys::Oid> {
             return None;
         }
         let stmt = &*stmt.cast::<pg_sys::ReindexStmt>();
-        let params = elements::<pg_sys::DefElem>(stmt.params);
-        let is = |name: &[u8]| params.iter().any(|param| bytes((**param).defname) == name);
-        let concurrent = is(b"concurrently") && !is(b"tablespace");
+        let mut concurrent = false;
+        for param in elements::<pg_sys::DefElem>(stmt.params) {
+            match &bytes((*param).defname)[..] {
+                b"concurrently" => concurrent = pg_sys::defGetBoolean(param),
+                b"verbose" => {}
+                _ => return None,
+            }
+        }
         if !concurrent || stmt.kind != pg_sys::ReindexObjectType::REINDEX_OBJECT_INDEX {
             return None;
         }

@@ -7,7 +7,7 @@ use super::roles::{self, Roles};
 use crate::ddl::permission_checks::{Right, check};
 use crate::pg::index_state::IndexState;
 use crate::pg::parse::{c_text, elements, look_up, parse_one, tag};
-use crate::pg::{lockwait, proc, session, shmem, sqlrun, xact};
+use crate::pg::{lockwait, proc, rights, session, shmem, sqlrun, xact};
 use mtm_logrep::ddl::{Message, Statement};
 use pgrx::pg_sys::{self, NodeTag};
 use pgrx::{PgSqlErrorCode, ereport};
@@ -152,7 +152,10 @@ pub(super) fn transaction<R>(body: impl FnOnce() -> R) -> R {
 /// Builds an invalid index beside those who write. Afterwards it is complete and stays so, and still
 /// invalid. Until [`forget_complete`] or an ERROR, others know that it is.
 pub(super) fn build(index: pg_sys::Oid) {
-    build_locked(index, lock_table(index), None);
+    let table = lock_table(index);
+    // It may have got another owner during the wait.
+    transaction(|| check(index, Right::Reindex, rights::User::current().role()));
+    build_locked(index, table, None);
 }
 
 /// The same, and gives back the lock on its table. With the settings of `origin`, if any: expressions may read them.

@@ -448,7 +448,7 @@ impl Tables {
     unsafe fn truncated(&mut self, truncate: &pg_sys::TruncateStmt) {
         // SAFETY: a statement of the parser.
         unsafe {
-            for name in elements::<pg_sys::RangeVar>(truncate.relations) {
+            for name in of_kinds(truncate.relations, b"rpf") {
                 self.named(name, ALL, pg_sys::ACL_TRUNCATE);
             }
         }
@@ -470,7 +470,7 @@ impl Tables {
             | compat::server::ACL_MAINTAIN;
         // SAFETY: a statement of the parser.
         unsafe {
-            for name in elements::<pg_sys::RangeVar>(lock.relations) {
+            for name in of_kinds(lock.relations, b"rpv") {
                 let mut views = vec![self.named(name, lock.mode, right)];
                 let mut next = 0;
                 while let Some(view) = views.get(next) {
@@ -702,5 +702,18 @@ fn is_known_elsewhere(table: Oid) -> bool {
         }
         pg_sys::ReleaseSysCache(row);
         known && !super::super::is_local(table)
+    }
+}
+
+/// The names in a list that mean relations of these kinds. The server refuses others before it locks them.
+///
+/// # Safety
+/// Names of the parser, inside a transaction.
+unsafe fn of_kinds(names: *mut pg_sys::List, kinds: &[u8]) -> Vec<*mut pg_sys::RangeVar> {
+    // SAFETY: the caller's promise; look-ups that give 0 for what is missing.
+    unsafe {
+        let mut names = elements::<pg_sys::RangeVar>(names);
+        names.retain(|name| kinds.contains(&(pg_sys::get_rel_relkind(look_up(*name)) as u8)));
+        names
     }
 }

@@ -1,6 +1,6 @@
 //! Locks between statements whose outcome is not compared before the vote, or only in part, and those that change what they would do.
 
-use crate::ddl::acl;
+use crate::ddl::{acl, role_rights};
 use crate::pg::parse::{bytes, elements, tag};
 use crate::pg::session;
 use pgrx::pg_sys::{self, NodeTag, ObjectType, Oid};
@@ -147,6 +147,10 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
         [OBJECT_DATABASE, OBJECT_LARGEOBJECT, OBJECT_PARAMETER_ACL];
     // SAFETY: nodes are read as what their tags say; look-ups that give 0 for what is missing.
     unsafe {
+        // He could keep one of these locks for as long as he lets the statement wait for the next.
+        if role_rights::is_denied(stmt) {
+            return;
+        }
         lock_members(stmt);
         if session::is_in_cluster() {
             named(unlocked_roles(stmt));

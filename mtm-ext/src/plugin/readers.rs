@@ -6,7 +6,7 @@
 
 use super::{Context, Txn};
 use crate::pg::callbacks::callbacks;
-use crate::pg::{sqlrun, walwake, xact};
+use crate::pg::{rights, sqlrun, walwake, xact};
 use crate::report;
 use crate::transaction::log_messages::is_reserved;
 use core::cell::Cell;
@@ -53,9 +53,10 @@ pub(super) fn admit(is_new: bool) {
     }
 }
 
-/// Also between transactions.
+/// Also between transactions. The setting stays on while a function runs as its table's owner, as in autovacuum.
 fn is_superuser() -> bool {
-    sqlrun::setting(c"is_superuser") == "on"
+    rights::User::current().role() == rights::outer_role()
+        && sqlrun::setting(c"is_superuser") == "on"
 }
 
 /// And not by `pg_recvlogical`, or by a query, which a walsender executes too.

@@ -75,6 +75,15 @@ fn other_readers_get_no_statements(a: &Arena) -> Result<()> {
         ))?;
         ensure!(seen == "tf", "streaming {streams}: {seen}");
     }
+    // His function, in a superuser's session.
+    reader.run(
+        "CREATE FUNCTION peeks() RETURNS bool SECURITY DEFINER RETURN (SELECT bool_or(encode(data, 'escape') ~ 'a secret')
+           FROM pg_logical_slot_peek_binary_changes('ns_copy', NULL, NULL));",
+    )?;
+    reader.run("SELECT pg_copy_logical_replication_slot('ns_reader', 'ns_copy', false)")?;
+    let seen = a.ask(1, "SELECT ns_reader.peeks()");
+    reader.run("SELECT pg_drop_replication_slot('ns_copy')")?;
+    ensure!(seen? == "f", "his function has seen the secret");
     reader.run("SELECT pg_drop_replication_slot('ns_reader')")?;
     if a.cluster.kind == Kind::Multimaster {
         let ours = "SELECT pg_create_logical_replication_slot('ns_ours', 'multimaster', true)";

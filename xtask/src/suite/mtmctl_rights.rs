@@ -195,11 +195,16 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
     old.server.session(1)?.run(
         "CREATE OPERATOR CLASS code.class FOR TYPE int USING btree AS FUNCTION 1 code.orders(int, int);
          CREATE FOREIGN DATA WRAPPER wraps VALIDATOR code.validates;
-         CREATE AGGREGATE code.sums(int) (sfunc = code.orders, stype = int)",
+         CREATE AGGREGATE code.sums(int) (sfunc = code.orders, stype = int);
+         CREATE FUNCTION code.closed(int) RETURNS int IMMUTABLE STRICT LANGUAGE internal AS 'int4abs';
+         REVOKE ALL ON FUNCTION code.closed FROM PUBLIC;
+         CREATE FUNCTION code.looks(int) RETURNS int IMMUTABLE RETURN (SELECT count(*) FROM pg_authid)",
     )?;
+    owner
+        .run("CREATE TABLE code.v(id int PRIMARY KEY CHECK (code.closed(id) < code.looks(id)))")?;
     let mut named = vec!["asks", "calls on", "reads on", "t.given", "t.made", "code.partial"];
     let applies_as_superuser = crate::host::major() < 16;
-    named.extend(["code.class", "wraps", "code.sums"]);
+    named.extend(["code.class", "wraps", "code.sums", "code.closed", "code.looks"]);
     named.extend(["always on", "hides on", "code.lends", "code.filled"]);
     named.extend(["draws on", "code.!==", "code.hstore(code.pair)", "--trust-owners"]);
     let said = old.moves(&new, &[], false, &named)?;
@@ -225,7 +230,9 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
     old.moves(&new, &[], false, &["role ctl_owner is a member of pg_read_all_data"])?;
     new.server.session(1)?.run("GRANT pg_read_all_data TO ctl_owner")?;
 
+    owner.run("SET application_name = mtmctl; BEGIN")?;
     old.moves(&new, &[], true, &["follows"])?;
+    owner.run("ROLLBACK")?;
     if applies_as_superuser {
         // What comes later is found, on the side that takes rows.
         for (side, more) in [(&new, &[][..]), (&old, &["--switch", "--way-back"])] {

@@ -70,7 +70,7 @@ const LOCKED_WITHIN: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(200);
 const BUSY: &str = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity \
      WHERE datname = pg_catalog.current_database() AND application_name = 'mtmctl' AND state <> 'idle' \
-     AND pid <> pg_catalog.pg_backend_pid()";
+     AND usename = session_user AND pid <> pg_catalog.pg_backend_pid()";
 
 /// Where a database is, and where it goes.
 #[derive(Debug)]

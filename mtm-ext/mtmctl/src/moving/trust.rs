@@ -13,6 +13,7 @@ const APPLIES_AS_OWNER: u32 = 16;
 /// A sentence for each object that calls a function of an ordinary role, or is such a role's and calls one that
 /// can do more than compute: `query_to_xml` runs any query. `pg_depend` does not know the server's own functions,
 /// so they are read from the stored expressions. Triggers count where they fire when rows are applied.
+/// So does one that he may not call, or that a superuser has written outside extensions: it may read tables.
 /// Materialized views count whoever owns them, with all that they read: their functions could make any of these.
 /// Operators count wherever they are: the planner puts one in the place of its negator or commutator.
 /// So do operator classes, validators, and what superusers' functions, aggregates and base types are known to need;
@@ -62,6 +63,10 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
        OR p.provolatile = 's' AND p.oid < 16384 AND p.proname !~ '_to_xml|^current_setting$|^pg_' \
        OR p.proname = 'nextval' AND code.class IN ('pg_attrdef'::regclass, 'pg_type'::regclass) \
        OR p.proname ~ '^(random|clock_timestamp|gen_random_uuid|uuid.*)$') \
+       OR code.owner IN (TABLE ordinary) AND (NOT has_function_privilege(code.owner, p.oid, 'EXECUTE') \
+         OR p.oid >= 16384 AND p.prolang NOT IN (12, 13) AND code.class <> 'pg_policy'::regclass \
+         AND (code.class <> 'pg_class'::regclass OR code.object NOT IN (TABLE refreshed)) AND NOT EXISTS ( \
+           SELECT FROM pg_depend WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'e'))) \
      UNION SELECT format('view %s of role %s reads as who fills a materialized view', oid::regclass, relowner::regrole) \
      FROM pg_class, pg_options_to_table(reloptions) WHERE oid IN (TABLE refreshed) AND relowner IN (TABLE ordinary) \
        AND CASE option_name WHEN 'security_invoker' THEN option_value::bool END ORDER BY 1";

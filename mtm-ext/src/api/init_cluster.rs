@@ -226,7 +226,7 @@ fn warn_of_roles(nodes: &mut [Node]) {
             "not all nodes have the same roles",
             &lines.join("\n"),
             "Statements that name such a role are refused. Create it where it is missing, with CREATE ROLE \
-             in a session with application_name = mtm_admin.",
+             in a session with application_name = mtm_admin, and with the same attributes and memberships.",
         );
     }
 }

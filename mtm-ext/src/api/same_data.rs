@@ -7,7 +7,7 @@ use super::checking::tables;
 use crate::pg::conn::{Conn, ConnError, Rows};
 use crate::pg::shmem::health::Values;
 use mtm_node::definitions;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// More differences than these help nobody.
 const MOST: usize = 20;
@@ -18,7 +18,8 @@ const SETTINGS: &str = "SET extra_float_digits = 3; SET datestyle = 'ISO, YMD'; 
      SET statement_timeout = 0; SET standard_conforming_strings = on; \
      SET quote_all_identifiers = off; SET jit = off";
 
-/// Objects that each server may have otherwise without harm to the cluster, by the beginnings of their names.
+/// Objects that each server may have otherwise without harm to the cluster, by the beginnings of their names; but see
+/// [`POWERS`].
 const HARMLESS: [&str; 6] = [
     "role ",
     "password of ",
@@ -27,6 +28,20 @@ const HARMLESS: [&str; 6] = [
     "comment on ",
     "privileges on parameter ",
 ];
+
+/// What each role may do beyond its privileges in the database.
+const POWERS: &str = "SELECT quote_ident(rolname), CASE WHEN rolsuper THEN 'SUPERUSER' ELSE concat_ws(', ', 'NOSUPERUSER', \
+       CASE WHEN rolcreaterole THEN 'CREATEROLE' END, CASE WHEN rolcreatedb THEN 'CREATEDB' END, \
+       CASE WHEN rolreplication THEN 'REPLICATION' END, CASE WHEN rolbypassrls THEN 'BYPASSRLS' END, \
+       (SELECT string_agg(power, ', ' ORDER BY power COLLATE \"C\") FROM ( \
+          SELECT concat('IN ROLE ', quote_ident(pg_get_userbyid(roleid)), CASE WHEN admin_option THEN ' WITH ADMIN' END, \
+                   CASE WHEN NOT pg_has_role(r.oid, roleid, 'USAGE') THEN ' NOINHERIT' END, \
+                   CASE WHEN to_jsonb(m) ->> 'set_option' = 'false' THEN ' SET FALSE' END) \
+            FROM pg_auth_members AS m WHERE member = r.oid \
+          UNION SELECT concat(privilege_type, ' ON PARAMETER ', parname) FROM pg_parameter_acl, aclexplode(paracl) \
+           WHERE grantee IN (0, r.oid) \
+          UNION SELECT 'owner of the database' FROM pg_database WHERE datname = current_database() AND datdba = r.oid \
+        ) AS more(power))) END FROM pg_roles AS r";
 
 /// Characters of a statement that is proposed.
 const SHORT: usize = 200;
@@ -62,6 +77,7 @@ pub fn differences(conns: &mut [&mut Conn]) -> Result<Differences, (usize, ConnE
     let mut found = Differences::default();
     compare_definitions(conns, &mut found)?;
     let lines = &mut found.lines;
+    compare_powers(conns, lines)?;
     if lines.is_empty() {
         compare_rows(conns, lines)?;
     }
@@ -110,6 +126,26 @@ fn compare_definitions(
         } else if !object.starts_with("role ") || what.found.is_some() && what.expected.is_some() {
             // Of roles that are missing somewhere it is told later.
             found.harmless.push(format!("{object} is not the same on node 1 and node {node}"));
+        }
+    }
+    Ok(())
+}
+
+/// On other nodes a statement has the rights of the role with its user's name.
+fn compare_powers(
+    conns: &mut [&mut Conn],
+    lines: &mut Vec<String>,
+) -> Result<(), (usize, ConnError)> {
+    let mut first = BTreeMap::new();
+    for (node, rows) in (1..).zip(ask(conns, POWERS)?) {
+        for row in rows {
+            let Ok([Some(role), Some(powers)]) = <[_; 2]>::try_from(row) else { continue };
+            let (other, there) = first.entry(role.clone()).or_insert((node, powers.clone()));
+            if *there != powers {
+                lines.push(format!(
+                    "role {role} would gain rights: it is {there} on node {other}, and {powers} on node {node}"
+                ));
+            }
         }
     }
     Ok(())

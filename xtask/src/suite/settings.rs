@@ -424,6 +424,14 @@ fn databases_that_differ(a: &Arena) -> Result<()> {
     ])?;
     trio.on(2)?.run("ALTER LARGE OBJECT 20002 OWNER TO CURRENT_USER")?;
     trio.on(3)?.run("REVOKE SELECT ON LARGE OBJECT 20001 FROM PUBLIC")?;
+    // From node 2 his functions would have the rights that he has on node 3.
+    trio.on(2)?.run("CREATE ROLE app LOGIN")?;
+    for more in ["SUPERUSER", "BYPASSRLS", "IN ROLE pg_read_all_data"] {
+        trio.on(3)?.run(&format!("CREATE ROLE app {more}"))?;
+        refused(&["role app would gain rights", &format!("{more} on node 3")])?;
+        trio.on(3)?.run("DROP ROLE app")?;
+    }
+    trio.on(2)?.run("DROP ROLE app")?;
     trio.works()
 }
 

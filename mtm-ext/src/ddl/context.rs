@@ -50,7 +50,10 @@ pub(crate) fn identity() -> Identity {
 
 /// Who may do everything.
 pub(crate) fn bootstrap_superuser() -> Vec<u8> {
-    role_name(pg_sys::Oid::from(10u32))
+    match session::writes(Protocol::THIRD) {
+        true => rights::FIRST_SUPERUSER.to_vec(),
+        false => role_name(pg_sys::BOOTSTRAP_SUPERUSERID.into()),
+    }
 }
 
 /// The name of a role.
@@ -218,9 +221,7 @@ pub(super) const LITERALS: [(&[u8], &[u8]); 4] = [
 
 /// A role's number by its name.
 pub(super) fn role(name: &[u8]) -> pg_sys::Oid {
-    let name = c_text(name);
-    // SAFETY: raises an error when there is no such role.
-    unsafe { pg_sys::get_role_oid(name.as_ptr(), false) }
+    rights::user_of_statement(name, false)
 }
 
 /// Sets one setting until the nest level ends.
@@ -327,7 +328,10 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
     // SAFETY: the level is ended below, or by the transaction's abort.
     let level = unsafe { pg_sys::NewGUCNestLevel() };
 
-    set(b"session_authorization", &s.session_user);
+    match &s.session_user[..] {
+        rights::FIRST_SUPERUSER => set(b"session_authorization", &role_name(role(&s.session_user))),
+        name => set(b"session_authorization", name),
+    }
     let current = role(&s.current_user);
     let asks = role(&s.session_user);
     // SAFETY: catalog look-ups; the role exists. The abort restores it after an error.

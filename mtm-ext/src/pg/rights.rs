@@ -50,6 +50,25 @@ pub fn name_of(role: Oid) -> String {
     }
 }
 
+/// What statements call the first superuser, whom each server has its own name for. No role can have this one.
+pub const FIRST_SUPERUSER: &[u8] = b"pg_first_superuser";
+
+/// The role that a statement of any node names as its user. If there is none, 0 or an ERROR.
+pub fn user_of_statement(name: &[u8], may_be_missing: bool) -> Oid {
+    if name == FIRST_SUPERUSER {
+        return pg_sys::BOOTSTRAP_SUPERUSERID.into();
+    }
+    // SAFETY: a look-up inside a transaction.
+    unsafe { pg_sys::get_role_oid(super::parse::c_text(name).as_ptr(), may_be_missing) }
+}
+
+/// Whether the running transaction has created or changed a role.
+pub fn is_changed_now(role: Oid) -> bool {
+    let by_oid = (pg_sys::AuthIdRelationId.to_u32(), pg_sys::AuthIdOidIndexId);
+    // SAFETY: inside a transaction; the catalog's own index.
+    unsafe { super::catalog::has_written(by_oid, (1, role), |_| true) }
+}
+
 /// Who says what a function does.
 #[derive(Clone, Copy, Debug)]
 pub struct Author {

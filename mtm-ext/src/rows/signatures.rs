@@ -6,7 +6,6 @@
 
 use super::structure::Structure;
 use super::{composite, error, target};
-use crate::pg::parse::c_text;
 use crate::pg::{catalog, rights, session};
 use crate::transaction::wal_records::LogRecord;
 use mtm_logrep::ddl::Message;
@@ -17,8 +16,7 @@ use pgrx::pg_sys::{self, Oid};
 /// Whether rows need them behind this message about a schema change. With a snapshot for catalogs.
 pub(crate) fn are_needed_after(message: &[u8]) -> bool {
     let Ok(Message::Statement(statement)) = Message::decode(message) else { return false };
-    // SAFETY: a catalog look-up, which gives 0 for a role that is missing.
-    are_needed_for(unsafe { pg_sys::get_role_oid(c_text(&statement.current_user).as_ptr(), true) })
+    are_needed_for(rights::user_of_statement(&statement.current_user, true))
 }
 
 /// The same behind a statement of this role.

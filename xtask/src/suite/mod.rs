@@ -72,6 +72,7 @@ mod moving_out;
 mod mtmctl;
 mod mtmctl_rights;
 mod names_of_nodes;
+mod namesakes;
 mod neighbours;
 mod nested_statements;
 mod newer;
@@ -264,6 +265,7 @@ const GROUPS: &[&[Check]] = &[
     refused_first::CHECKS,
     renames::CHECKS,
     node_slots::CHECKS,
+    namesakes::CHECKS,
     moved_fields::CHECKS,
     dropped_meanwhile::CHECKS,
     first_effect::CHECKS,

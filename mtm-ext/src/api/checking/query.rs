@@ -6,6 +6,7 @@ use crate::api::{require_preload, require_superuser};
 use crate::ddl;
 use crate::pg::conn::Rows;
 use crate::pg::proc;
+use crate::pg::rights;
 use crate::report;
 use crate::rows::query_as_user::{self, Query, cells};
 use mtm_core::NodeId;
@@ -80,6 +81,7 @@ fn query() -> Query {
 fn check_query(query_text: &[u8]) -> bool {
     let text = query_text.to_vec();
     let statement = ddl::in_context(text, Shipped::None, Flags::default());
+    refuse_new_role();
     let (mut sessions, names) = open(&Message::Statement(statement).encode());
     if let Some((one, other)) = first_difference(&names) {
         let shown = |i: usize| {
@@ -103,6 +105,21 @@ fn check_query(query_text: &[u8]) -> bool {
             0 => return true,
             number => before += number,
         }
+    }
+}
+
+/// Nobody has voted on its name yet, which may be a superuser's on another node.
+fn refuse_new_role() {
+    if [rights::session_role(), rights::User::current().role()]
+        .into_iter()
+        .any(rights::is_changed_now)
+    {
+        report::error(
+            PgSqlErrorCode::ERRCODE_ACTIVE_SQL_TRANSACTION,
+            "cannot ask other nodes as a role that this transaction has created or changed",
+            "",
+            "Commit first.",
+        );
     }
 }
 

@@ -1,0 +1,54 @@
+//! Roles that have one name and other rights on each server, or other names for the same job.
+
+use super::arena::Arena;
+use super::checks;
+use super::failing::admin;
+use super::no_more_rights::session_of;
+use super::on_the_side::owner;
+use crate::cluster::Kind;
+use crate::server::DATABASE;
+use anyhow::{Result, ensure};
+
+checks!("namesakes":
+    nobody_asks_under_a_name_that_is_not_committed,
+    first_superusers_have_names_of_their_own,
+);
+
+fn nobody_asks_under_a_name_that_is_not_committed(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE ROLE nm_asks LOGIN CREATEROLE; GRANT EXECUTE ON FUNCTION mtm.check_query TO nm_asks")?;
+    admin(a, 1)?.run("CREATE ROLE nm_only_there SUPERUSER")?;
+    let refused = session_of(a, 2, "nm_asks")?.refused(
+        "CREATE ROLE nm_only_there; GRANT nm_only_there TO nm_asks;
+         SELECT mtm.check_query(CASE WHEN set_config('role', 'nm_only_there', true) IS NOT NULL
+           THEN 'SELECT conninfo::int FROM mtm.nodes()' END)",
+    );
+    admin(a, 1)?.run("DROP ROLE nm_only_there")?;
+    a.run(1, "DROP OWNED BY nm_asks; DROP ROLE nm_asks")?;
+    let refused = refused?;
+    ensure!(refused.state == "25001", "{refused}");
+    Ok(())
+}
+
+/// The value of a new column is set in his name.
+fn first_superusers_have_names_of_their_own(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let own = Arena::new(a.cluster.another("firsts", &[])?);
+    let session = owner(&own, "nm_adds")?;
+    session.run("CREATE TABLE t(id int PRIMARY KEY); INSERT INTO t VALUES (1)")?;
+    own.run(1, "CREATE ROLE nm_renames LOGIN SUPERUSER")?;
+    let renames = session_of(&own, 1, "nm_renames")?;
+    renames.run("SET application_name = mtm_admin")?;
+    renames.run(&format!(
+        "ALTER ROLE {DATABASE} RENAME TO nm_first; CREATE ROLE {DATABASE} LOGIN SUPERUSER"
+    ))?;
+    let added = session.run("ALTER TABLE t ADD port text DEFAULT current_setting('port')");
+    let same = own.same("SELECT port FROM nm_adds.t");
+    own.cluster.destroy()?;
+    added?;
+    same.map(drop)
+}

@@ -7,7 +7,6 @@
 use super::effects::Effects;
 use super::{capture, captured, context, emit, temporary_dependencies};
 use crate::pg::catalog::has_value;
-use crate::pg::encoding::SqlText;
 use crate::pg::parse::{bytes, c_text, elements, literal, tag};
 use crate::pg::spi::Spi;
 use crate::pg::{compat, rights, session};
@@ -132,7 +131,7 @@ fn computed_on_each_node(
 
 /// The column's value as an array's text, or none as an empty text; and whether an index has the column.
 fn value_of(table: pg_sys::Oid, number: i16) -> (Vec<u8>, bool) {
-    let query = "SELECT COALESCE(a.attmissingval::text, ''), EXISTS (SELECT FROM pg_depend d \
+    let query = "SELECT EXISTS (SELECT FROM pg_depend d \
                  LEFT JOIN pg_constraint k ON d.classid = k.tableoid AND d.objid = k.oid \
                  WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = a.attrelid AND d.refobjsubid = a.attnum \
                  AND (k.contype IN ('p', 'u', 'x') OR d.classid = d.refclassid \
@@ -141,14 +140,26 @@ fn value_of(table: pg_sys::Oid, number: i16) -> (Vec<u8>, bool) {
     let ask = || {
         Spi::connect_mut(|client| {
             let rows = client.update(query, Some(1), &[table.into(), number.into()])?;
-            let row = rows.first();
-            Ok::<_, pgrx::spi::Error>((row.get::<SqlText>(1)?, row.get::<bool>(2)?))
+            Ok::<_, pgrx::spi::Error>((missing_value(table, number), rows.first().get::<bool>(1)?))
         })
     };
     let (value, indexed) = context::with_settings(&settings(), ask).unwrap_or_else(|e| {
         ereport!(ERROR, PgSqlErrorCode::ERRCODE_INTERNAL_ERROR, format!("new column: {e}"));
     });
-    (value.unwrap_or_default().0, indexed == Some(true))
+    (value.unwrap_or_default(), indexed == Some(true))
+}
+
+fn missing_value(table: pg_sys::Oid, number: i16) -> Option<Vec<u8>> {
+    let cache = pg_sys::SysCacheIdentifier::ATTNUM as i32;
+    // SAFETY: a cache look-up inside a transaction; the array is written before its row is given back.
+    unsafe {
+        let row = core::ptr::NonNull::new(pg_sys::SearchSysCacheAttNum(table, number))?.as_ptr();
+        let value =
+            super::describe::value(cache, row, pg_sys::Anum_pg_attribute_attmissingval as i16);
+        let text = value.map(|value| rows::array_text(value).to_bytes().to_vec());
+        pg_sys::ReleaseSysCache(row);
+        text
+    }
 }
 
 /// The peers read the value under the same settings, and under no others of this session: there it comes with a

@@ -10,7 +10,7 @@ use pgrx::{PgTryBuilder, pg_sys, varlena};
 
 use super::invalidation::may_be_stale;
 use super::send_plan::{How, Identity, SendColumn, SendPlan};
-use super::{composite, signatures, trees, xml};
+use super::{composite, exact_text, signatures, trees};
 use crate::guc;
 use crate::pg::compat;
 use crate::pg::memory::memory_context;
@@ -526,7 +526,7 @@ unsafe fn put_value(
                 let sent = pg_sys::SendFunctionCall(function, datum);
                 to.binary(varlena::varlena_to_byte_slice(sent));
             }
-            How::Xml => to.text(xml::text(column.of, datum).to_bytes()),
+            How::Exact => to.text(exact_text::text(column.of, datum).to_bytes()),
             // Its name may stand for several; the server's own have the same number on all nodes.
             How::Object(_) if (datum.value() as u32) < pg_sys::FirstUnpinnedObjectId => {
                 to.text((datum.value() as u32).to_string().as_bytes());
@@ -569,6 +569,7 @@ unsafe fn portable_text() {
             (c"client_encoding", encoding),
             (c"DateStyle", c"ISO, YMD".as_ptr()),
             (c"IntervalStyle", c"postgres".as_ptr()),
+            (c"TimeZone", c"UTC".as_ptr()),
             (c"extra_float_digits", c"3".as_ptr()),
             (c"bytea_output", c"hex".as_ptr()),
             (c"lc_monetary", c"C".as_ptr()),

@@ -16,6 +16,7 @@ mod disabled_indexes;
 mod domains;
 mod encode;
 mod error;
+mod exact_text;
 mod find;
 pub mod found_functions;
 pub mod function_rights;
@@ -52,7 +53,6 @@ mod type_modifiers;
 mod types;
 pub mod unidentified;
 mod users_casts;
-mod xml;
 
 pub use apply::Applier;
 pub use conflicts::Catalog;
@@ -62,6 +62,7 @@ pub(crate) use domains::{has_checked_domains, refuse_new_checks, unchecked, with
 pub use encode::{Encoded, MOVED, RowEncoder, Unshippable};
 pub(crate) use error::changed_meanwhile;
 pub use error::{Suspicious, digest_of_row, failed_row, failing_table, leave_row, row_with_digest};
+pub(crate) use exact_text::{array_text, whole_text};
 pub use keyless_notice::init;
 pub use object_names::names_objects;
 pub(crate) use object_names::{named_objects, types_of_rows, types_within};
@@ -74,4 +75,3 @@ pub use store::store;
 pub(crate) use target::may_call;
 pub use types::schema_name;
 pub(crate) use types::{are_identical, has_own_numbers};
-pub(crate) use xml::whole_text;

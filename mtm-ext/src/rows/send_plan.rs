@@ -8,6 +8,7 @@ use pgrx::pg_sys::{self, Oid};
 
 use super::composite;
 use super::encode::Settings;
+use super::exact_text;
 use super::invalidation::Stamp;
 use super::own_tables::is_bookkeeping;
 use super::structure::Structure;
@@ -29,8 +30,8 @@ pub(super) enum How {
     Output(pg_sys::FmgrInfo),
     /// The same for the name of an object.
     Object(pg_sys::FmgrInfo),
-    /// See [`super::xml`].
-    Xml,
+    /// By [`exact_text`].
+    Exact,
 }
 
 pub(super) struct SendColumn {
@@ -258,14 +259,16 @@ unsafe fn how(typid: Oid, binary: bool, context: pg_sys::MemoryContext, stamp: &
     // SAFETY: catalog lookups; the functions' memory is the plan's.
     unsafe {
         composite::know(typid);
+        let goes_binary = binary && types::goes_binary(typid, stamp, 0);
+        let inexact = if goes_binary { &[pg_sys::XMLOID][..] } else { &exact_text::INEXACT };
         if !(binary && typid == pg_sys::XMLOID)
-            && super::xml::is_within(typid, |one| composite::noted_fields(one, stamp))
+            && exact_text::is_within(inexact, typid, |one| composite::noted_fields(one, stamp))
         {
-            return How::Xml;
+            return How::Exact;
         }
         let mut varlena = false;
         let mut function = pg_sys::InvalidOid;
-        if binary && types::goes_binary(typid, stamp, 0) || types::takes_no_input(typid) {
+        if goes_binary || types::takes_no_input(typid) {
             let base = pg_sys::getBaseType(typid);
             match types::shape(base) {
                 Shape::Fixed(width) => return How::Fixed(width),

@@ -133,6 +133,7 @@ mod stream_order;
 mod stream_reader;
 mod table_locks;
 mod tables;
+mod time_zones;
 mod tripwire;
 mod twophase;
 mod unlogged;
@@ -267,6 +268,7 @@ const GROUPS: &[&[Check]] = &[
     node_slots::CHECKS,
     namesakes::CHECKS,
     moved_fields::CHECKS,
+    time_zones::CHECKS,
     dropped_meanwhile::CHECKS,
     first_effect::CHECKS,
     concurrent_definitions::CHECKS,

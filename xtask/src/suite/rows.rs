@@ -415,6 +415,8 @@ fn xml_keeps_its_declaration(a: &Arena) -> Result<()> {
     a.expect("SELECT count(*) FROM xml_owner.t WHERE x::text = d::text", "1")?;
     a.run(2, "DELETE FROM xml_owner.t WHERE x::text <> d::text")?;
     a.expect("SELECT d::text FROM xml_owner.t", VALUE)?;
+    session.run(&format!("ALTER TABLE t ADD more xml DEFAULT concat('{VALUE}')::xml"))?;
+    a.expect("SELECT more::text FROM xml_owner.t", VALUE)?;
     a.run(
         1,
         &format!(

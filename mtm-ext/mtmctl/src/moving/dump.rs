@@ -41,6 +41,8 @@ pub(super) fn program(programs: &Path, name: &str, side: &Node) -> Command {
     let mut command = Command::new(programs.join(name));
     side.connect(&mut command);
     command.args(["--no-password", "--encoding=UTF8"]);
+    // The database's owner can set a zone in which constants are written as other moments.
+    command.env("PGTZ", "UTC");
     command
 }
 

@@ -1,20 +1,27 @@
-//! The text of values with `xml` in them.
+//! The text of values of which the server's own would be read as something else.
 //!
-//! The server's functions leave out its declaration and a line break at its beginning, so other nodes would store something
-//! else. It is stored as a text is, and read without a change: only the writing is done here.
+//! Of `xml` it leaves out the declaration and a line break at the beginning. That is stored as a text is, and read without a
+//! change: only the writing is done here. A `timetz` can have an offset of 100 hours, which is read as one hour: it is refused.
 
 use super::{composite, nested_types, types};
 use crate::pg::ranges;
 use core::ffi::CStr;
 use pgrx::pg_sys::{self, Datum, Oid, StringInfo};
 
-/// Whether it is within values of this type. `fields` has the types of a composite's.
+/// These types.
+pub(super) const INEXACT: [Oid; 2] = [pg_sys::XMLOID, pg_sys::TIMETZOID];
+
+/// Whether one of `wanted` is within values of this type. `fields` has the types of a composite's.
 ///
 /// # Safety
 /// Inside a transaction, or in an output plugin's callback.
-pub(super) unsafe fn is_within(of: Oid, fields: impl FnMut(Oid) -> Vec<Oid>) -> bool {
+pub(super) unsafe fn is_within(
+    wanted: &[Oid],
+    of: Oid,
+    fields: impl FnMut(Oid) -> Vec<Oid>,
+) -> bool {
     // SAFETY: the caller's promise.
-    unsafe { nested_types::within(of, fields) }.contains(&pg_sys::XMLOID)
+    unsafe { nested_types::within(of, fields) }.iter().any(|one| wanted.contains(one))
 }
 
 /// The text of any value for another node.
@@ -24,11 +31,20 @@ pub(super) unsafe fn is_within(of: Oid, fields: impl FnMut(Oid) -> Vec<Oid>) -> 
 pub(crate) unsafe fn whole_text<'a>(of: Oid, value: Datum) -> &'a CStr {
     // SAFETY: the caller's promise.
     unsafe {
-        match is_within(of, |one| nested_types::columns(one)) {
+        match is_within(&INEXACT, of, |one| nested_types::columns(one)) {
             true => text(of, value),
             false => types::text(of, value),
         }
     }
+}
+
+/// The same of an `anyarray` in a catalog.
+///
+/// # Safety
+/// As [`whole_text`].
+pub(crate) unsafe fn array_text<'a>(value: Datum) -> &'a CStr {
+    // SAFETY: the caller's promise.
+    unsafe { array(pg_sys::ANYARRAYOID, value) }
 }
 
 /// What the type's input function makes the same value of. It is in the server's memory, which limits its length: each level
@@ -46,7 +62,10 @@ pub(super) unsafe fn text<'a>(of: Oid, value: Datum) -> &'a CStr {
             pg_sys::TYPTYPE_RANGE => range,
             pg_sys::TYPTYPE_MULTIRANGE => multirange,
             _ if of == pg_sys::XMLOID => return types::text(pg_sys::TEXTOID, value),
-            _ if of == pg_sys::XMLARRAYOID || !types::is_built_in(pg_sys::get_element_type(of)) => {
+            _ if of == pg_sys::TIMETZOID => return time(value),
+            _ if matches!(of, pg_sys::XMLARRAYOID | pg_sys::TIMETZARRAYOID)
+                || !types::is_built_in(pg_sys::get_element_type(of)) =>
+            {
                 return array(of, value);
             }
             _ => return types::text(of, value),
@@ -54,6 +73,21 @@ pub(super) unsafe fn text<'a>(of: Oid, value: Datum) -> &'a CStr {
         let out = pg_sys::makeStringInfo();
         write(out, of, pg_sys::pg_detoast_datum(value.cast_mut_ptr()));
         CStr::from_ptr((*out).data)
+    }
+}
+
+/// # Safety
+/// As [`text`], of a `timetz`.
+unsafe fn time<'a>(value: Datum) -> &'a CStr {
+    /// What the server reads, in seconds.
+    const OFFSETS: u32 = 16 * 3600;
+    // SAFETY: the caller's promise.
+    unsafe {
+        if (*value.cast_mut_ptr::<pg_sys::TimeTzADT>()).zone.unsigned_abs() >= OFFSETS {
+            let code = pgrx::PgSqlErrorCode::ERRCODE_INVALID_TIME_ZONE_DISPLACEMENT_VALUE;
+            crate::report::error(code, "time zone displacement out of range", "", "");
+        }
+        types::text(pg_sys::TIMETZOID, value)
     }
 }
 
@@ -66,17 +100,17 @@ unsafe fn array<'a>(of: Oid, value: Datum) -> &'a CStr {
         let array = pg_sys::pg_detoast_datum(value.cast_mut_ptr()).cast::<pg_sys::ArrayType>();
         let (element, depth) = ((*array).elemtype, (*array).ndim);
         // Other types may have another delimiter than text has.
-        if !is_within(element, |one| composite::fields(one)) {
+        if !is_within(&INEXACT, element, |one| composite::fields(one)) {
             return types::text(of, value);
         }
         let (mut values, mut nulls, mut count) = Default::default();
-        let align = (*pg_sys::lookup_type_cache(element, 0)).typalign;
+        let known = &*pg_sys::lookup_type_cache(element, 0);
         pg_sys::deconstruct_array(
             array,
             element,
-            -1,
-            false,
-            align,
+            known.typlen.into(),
+            known.typbyval,
+            known.typalign,
             &mut values,
             &mut nulls,
             &mut count,

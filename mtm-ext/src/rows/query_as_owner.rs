@@ -381,6 +381,8 @@ pub(super) unsafe fn plan(question: Question<'_>, asker: User, options: u32) -> 
         for source in elements::<pg_sys::CachedPlanSource>(pg_sys::SPI_plan_get_plan_sources(plan))
         {
             (*source).dependsOnRLS = false;
+            // Functions can read the plan's copy of the text, whose values may be of a table that had this name before.
+            (*source).query_string.cast_mut().write_bytes(b' ', query.count_bytes());
         }
         plan
     }

@@ -43,6 +43,7 @@ checks!("changed_names":
     parts_of_local_tables_stay_local,
     rights_in_a_race,
     operators_of_keys_in_another_schema,
+    no_function_reads_a_question,
     notes_of_nodes_are_no_data,
     notes_of_nodes_get_no_triggers,
     our_functions_get_no_overloads,
@@ -699,6 +700,20 @@ fn large_objects_written_by_an_old_expression(a: &Arena) -> Result<()> {
     session.run("DO $$ DECLARE v d; BEGIN v.a := 1; COMMIT; v.a := 2; END $$")?;
     a.expect(&format!("SELECT encode(lo_get({object}), 'escape')"), "bbbb")?;
     session.run(&format!("SELECT lo_unlink({object}); DROP DOMAIN d"))?;
+    Ok(())
+}
+
+/// A comparison goes on behind a key, also if another role's table has got the name meanwhile.
+fn no_function_reads_a_question(a: &Arena) -> Result<()> {
+    owner(a, "cn_peeks")?.run(
+        "CREATE FUNCTION f() RETURNS bool IMMUTABLE LANGUAGE plpgsql AS $$ DECLARE seen text; BEGIN
+           GET DIAGNOSTICS seen = PG_CONTEXT; IF seen ~ 'secret' THEN RAISE 'seen: %', seen; END IF; RETURN true; END $$;
+         CREATE TABLE t(k text PRIMARY KEY); CREATE INDEX ON t (k) WHERE f()",
+    )?;
+    for answer in ["72", "63"] {
+        let query = "SELECT k FROM ONLY cn_peeks.t WHERE k > 'secret'";
+        a.run(1, &format!(r"SELECT mtm.open_query('\x00{answer}01'::bytea || 'cn_peeks.t' || '\x00' || $${query}$$)"))?;
+    }
     Ok(())
 }
 

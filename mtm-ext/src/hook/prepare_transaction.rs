@@ -58,6 +58,11 @@ pub fn pre_prepare() {
         // Any node may be asked for it, also if it has written nothing.
         xact::assign_number();
         xact::mark_replicable();
+        // As the server takes it: a deferred trigger may have set another role.
+        let owner = prepared::current_role();
+        WORK.with_borrow_mut(|work| {
+            work.iter_mut().for_each(|(work, _)| work.owner.clone_from(&owner))
+        });
     }
     announce_used_sequences();
     crate::ddl::announce_changes();

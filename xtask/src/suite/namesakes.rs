@@ -12,6 +12,7 @@ use anyhow::{Result, ensure};
 checks!("namesakes":
     nobody_asks_under_a_name_that_is_not_committed,
     first_superusers_have_names_of_their_own,
+    a_prepared_transaction_has_one_owner,
 );
 
 fn nobody_asks_under_a_name_that_is_not_committed(a: &Arena) -> Result<()> {
@@ -51,4 +52,18 @@ fn first_superusers_have_names_of_their_own(a: &Arena) -> Result<()> {
     own.cluster.destroy()?;
     added?;
     same.map(drop)
+}
+
+fn a_prepared_transaction_has_one_owner(a: &Arena) -> Result<()> {
+    let session = owner(a, "nm_begins")?;
+    a.run(1, "CREATE ROLE nm_ends ROLE nm_begins")?;
+    session.run(
+        "CREATE TABLE t(id int PRIMARY KEY);
+         CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN SET ROLE nm_ends; RETURN NULL; END';
+         CREATE CONSTRAINT TRIGGER f AFTER INSERT ON t INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION f()",
+    )?;
+    session.run("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'nm_owned'")?;
+    let same = a.expect("SELECT owner FROM pg_prepared_xacts WHERE gid = 'nm_owned'", "nm_ends");
+    a.run(1, "COMMIT PREPARED 'nm_owned'")?;
+    same
 }

@@ -100,18 +100,16 @@ unsafe fn attempt(stmt: *mut pg_sys::Node, text: &CStr) -> bool {
     unsafe {
         let level = pg_sys::NewGUCNestLevel();
         let quiet = pg_sys::GucAction::GUC_ACTION_SAVE;
-        for name in [c"client_min_messages", c"log_min_messages"] {
-            pg_sys::set_config_option(
-                name.as_ptr(),
-                c"error".as_ptr(),
-                pg_sys::GucContext::PGC_SUSET,
-                pg_sys::GucSource::PGC_S_SESSION,
-                quiet,
-                true,
-                0,
-                false,
-            );
-        }
+        pg_sys::set_config_option(
+            c"client_min_messages".as_ptr(),
+            c"error".as_ptr(),
+            pg_sys::GucContext::PGC_USERSET,
+            pg_sys::GucSource::PGC_S_SESSION,
+            quiet,
+            true,
+            0,
+            false,
+        );
         let mut plan = pgrx::PgBox::<pg_sys::PlannedStmt>::alloc_node(NodeTag::T_PlannedStmt);
         plan.commandType = pg_sys::CmdType::CMD_UTILITY;
         plan.utilityStmt = pg_sys::copyObjectImpl(stmt.cast()).cast();

@@ -140,7 +140,8 @@ fn compare_powers(
     for (node, rows) in (1..).zip(ask(conns, POWERS)?) {
         for row in rows {
             let Ok([Some(role), Some(powers)]) = <[_; 2]>::try_from(row) else { continue };
-            let (other, there) = first.entry(role.clone()).or_insert((node, powers.clone()));
+            let (other, there) =
+                first.entry(role.clone()).or_insert_with(|| (node, powers.clone()));
             if *there != powers {
                 lines.push(format!(
                     "role {role} would gain rights: it is {there} on node {other}, and {powers} on node {node}"
@@ -212,8 +213,9 @@ fn compare_tables(
              FROM ONLY {table} AS t"
         );
         let message = owner_queries::message(Answer::Rows, table, &digest, Values::Ours);
-        let digest =
-            format!("SAVEPOINT compared; SELECT pg_temp.mtm_read({message}); ROLLBACK TO compared");
+        let digest = format!(
+            "SAVEPOINT compared; SELECT pg_temp.mtm_read({message}); ROLLBACK TO compared; RELEASE compared"
+        );
         let mut sums = Vec::new();
         for (i, conn) in conns.iter_mut().enumerate() {
             let answer = conn.query(&digest, &[]).map_err(|error| (i + 1, error))?;

@@ -163,7 +163,8 @@ pub(crate) fn without_checks(skips_own: bool) -> Unchecked {
             if has_others && !are_plain {
                 hide(*domain, refusing().cast());
             } else if skips_own && !has_others {
-                hide(*domain, has_any.then_some(&raw mut NONE_TO_CHECK).unwrap_or_default().cast());
+                let instead = if has_any { &raw mut NONE_TO_CHECK } else { core::ptr::null_mut() };
+                hide(*domain, instead.cast());
             }
         }
         unchecked

@@ -291,7 +291,12 @@ fn execute(s: &Statement) {
         }
         if s.flags.has(Flags::POPULATED) {
             // SAFETY: `bend` returns the view that was created.
-            unsafe { refill(view, false) };
+            unsafe {
+                // Its name may find a catalog first.
+                let schemaname =
+                    pg_sys::get_namespace_name(pg_sys::RangeVarGetCreationNamespace(view));
+                refill(&pg_sys::RangeVar { schemaname, ..*view }, false);
+            }
         }
     }
     // SAFETY: pushed above.

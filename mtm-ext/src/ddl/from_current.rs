@@ -62,6 +62,7 @@ fn refuse_former_name(setting: &[u8], value: &[u8]) {
         b"session_authorization" => unsafe { pg_sys::GetSessionUserId() },
         _ => return,
     };
+    context::lock_name(role);
     if context::role_name(role) != value {
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,

@@ -1,10 +1,11 @@
-//! Roles that have one name and other rights on each server, or other names for the same job.
+//! Names, mostly of roles, that would mean something else on another node.
 
 use super::arena::Arena;
 use super::checks;
 use super::failing::admin;
 use super::no_more_rights::session_of;
 use super::on_the_side::owner;
+use super::refused_first::behind;
 use crate::cluster::Kind;
 use crate::server::DATABASE;
 use anyhow::{Result, ensure};
@@ -13,6 +14,8 @@ checks!("namesakes":
     nobody_asks_under_a_name_that_is_not_committed,
     first_superusers_have_names_of_their_own,
     a_prepared_transaction_has_one_owner,
+    a_role_is_renamed_while_its_setting_is_read,
+    a_view_has_the_name_of_a_catalog,
 );
 
 fn nobody_asks_under_a_name_that_is_not_committed(a: &Arena) -> Result<()> {
@@ -66,4 +69,28 @@ fn a_prepared_transaction_has_one_owner(a: &Arena) -> Result<()> {
     let same = a.expect("SELECT owner FROM pg_prepared_xacts WHERE gid = 'nm_owned'", "nm_ends");
     a.run(1, "COMMIT PREPARED 'nm_owned'")?;
     same
+}
+
+/// The setting keeps the old name, which is a superuser's when peers read it.
+fn a_role_is_renamed_while_its_setting_is_read(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "nm_app")?;
+    session.run("SET ROLE nm_app")?;
+    let renamed = "ALTER ROLE nm_app RENAME TO nm_app_old; CREATE ROLE nm_app SUPERUSER";
+    let error = behind(
+        a,
+        renamed,
+        &session,
+        "CREATE FUNCTION f() RETURNS int SET role FROM CURRENT RETURN 1",
+    )?;
+    a.run(1, "DROP ROLE nm_app")?;
+    ensure!(error.as_ref().is_some_and(|error| error.state == "0A000"), "{error:?}");
+    Ok(())
+}
+
+fn a_view_has_the_name_of_a_catalog(a: &Arena) -> Result<()> {
+    owner(a, "nm_views")?.run("CREATE MATERIALIZED VIEW pg_am AS SELECT 1")?;
+    a.expect("TABLE nm_views.pg_am", "1")
 }

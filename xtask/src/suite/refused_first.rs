@@ -21,7 +21,12 @@ checks!("refused_first":
 );
 
 /// The error of a statement that has waited for a superuser's change.
-fn behind(a: &Arena, change: &str, session: &Session, statement: &str) -> Result<Option<SqlError>> {
+pub(super) fn behind(
+    a: &Arena,
+    change: &str,
+    session: &Session,
+    statement: &str,
+) -> Result<Option<SqlError>> {
     let (first, pid) = (a.on(1)?, session.backend()?);
     first.run(&format!("BEGIN; {change}"))?;
     let (ended, committed) = Arena::both(

@@ -141,8 +141,9 @@ impl Node {
             input.push_str(&format!("\\set {name} '{value}'\n"));
         }
         input.push_str(sql);
-        // If it has ended already, its exit status says why.
-        let _ = psql.stdin.take().context("psql has no input")?.write_all(input.as_bytes());
+        let mut stdin = psql.stdin.take().context("psql has no input")?;
+        // psql stops reading while nobody takes its notices. If it has ended already, its exit status says why.
+        std::thread::spawn(move || stdin.write_all(input.as_bytes()));
         let output = psql.wait_with_output()?;
         if !output.status.success() {
             bail!("{}", said(&String::from_utf8_lossy(&output.stderr)));
@@ -184,7 +185,13 @@ impl Node {
     pub(crate) fn session(&self) -> Result<Session> {
         let mut psql = self.run()?;
         let output = BufReader::new(psql.stdout.take().context("psql has no output")?);
-        Ok(Session { psql, output })
+        let mut errors = psql.stderr.take().context("psql has no output")?;
+        let errors = Some(std::thread::spawn(move || {
+            let mut text = Vec::new();
+            let _ = errors.read_to_end(&mut text);
+            text
+        }));
+        Ok(Session { psql, output, errors })
     }
 
     /// Tells one of PostgreSQL's programs where to connect. Others on this machine can read a command
@@ -223,6 +230,8 @@ pub(crate) fn dbname(name: &str) -> String {
 pub(crate) struct Session {
     psql: Child,
     output: BufReader<ChildStdout>,
+    /// Read meanwhile: psql would stand still when warnings have filled the pipe.
+    errors: Option<std::thread::JoinHandle<Vec<u8>>>,
 }
 
 impl Drop for Session {
@@ -243,13 +252,8 @@ impl Session {
         let mut answer = String::new();
         loop {
             if self.output.read_line(&mut answer)? == 0 {
-                let mut why = String::new();
-                self.psql
-                    .stderr
-                    .take()
-                    .map(|mut text| text.read_to_string(&mut why))
-                    .transpose()?;
-                bail!("{}", said(&why));
+                let why = self.errors.take().and_then(|reader| reader.join().ok());
+                bail!("{}", said(&String::from_utf8_lossy(&why.unwrap_or_default())));
             }
             if let Some(answer) = answer.strip_suffix(&end) {
                 return Ok(rows(answer));

@@ -104,10 +104,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         return Ok(());
     }
     if copies && !sides.trusted {
-        trust::may_follow(&sides.new, "new")?;
-        if options.way_back {
-            trust::may_follow(&sides.old, "old")?;
-        }
+        trust::no_code(&sides.new, "new")?;
+        trust::no_code(&sides.old, "old")?;
     }
     if facts.loaded && copies {
         schema::compare(&sides, &indexes::may_come_later(&sides.old)?)?;

@@ -203,7 +203,6 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
     owner
         .run("CREATE TABLE code.v(id int PRIMARY KEY CHECK (code.closed(id) < code.looks(id)))")?;
     let mut named = vec!["asks", "calls on", "reads on", "t.given", "t.made", "code.partial"];
-    let applies_as_superuser = crate::host::major() < 16;
     named.extend(["code.class", "wraps", "code.sums", "code.closed", "code.looks"]);
     named.extend(["always on", "hides on", "code.lends", "code.filled"]);
     named.extend(["draws on", "code.!==", "code.hstore(code.pair)", "--trust-owners"]);
@@ -233,14 +232,15 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
     owner.run("SET application_name = mtmctl; BEGIN")?;
     old.moves(&new, &[], true, &["follows"])?;
     owner.run("ROLLBACK")?;
-    if applies_as_superuser {
-        // What comes later is found, on the side that takes rows.
-        for (side, more) in [(&new, &[][..]), (&old, &["--switch", "--way-back"])] {
-            side.owner()?.run("ALTER TABLE ctl_plain ENABLE REPLICA TRIGGER usual")?;
-            old.moves(&new, more, false, &["usual on public.ctl_plain"])?;
-            side.owner()?.run("ALTER TABLE ctl_plain ENABLE TRIGGER usual")?;
-        }
+    // What comes later is found, on either side.
+    for (side, more) in [(&new, &[][..]), (&old, &["--switch"])] {
+        side.owner()?.run("ALTER TABLE ctl_plain ENABLE REPLICA TRIGGER usual")?;
+        old.moves(&new, more, false, &["usual on public.ctl_plain"])?;
+        side.owner()?.run("ALTER TABLE ctl_plain ENABLE TRIGGER usual")?;
     }
+    owner.run("CREATE SEQUENCE ctl_set")?;
+    new.server.session(1)?.run("CREATE SEQUENCE public.ctl_set")?;
+    old.moves(&new, &["--switch"], false, &["public.ctl_set belongs to ctl_owner"])?;
     for side in [old, new] {
         side.nothing_ran("move")?;
         side.server.destroy()?;

@@ -7,9 +7,6 @@ use crate::sql::{Node, Session};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 
-/// From this major version on a subscription applies rows as the owner of their table.
-const APPLIES_AS_OWNER: u32 = 16;
-
 /// A sentence for each object that calls a function of an ordinary role, or is such a role's and calls one that
 /// can do more than compute: `query_to_xml` runs any query. `pg_depend` does not know the server's own functions,
 /// so they are read from the stored expressions. Triggers count where they fire when rows are applied.
@@ -89,10 +86,11 @@ const VERSIONS: &str = "SELECT concat_ws(' ', class, object, version) FROM ( \
        UNION ALL SELECT tableoid, oid, xmin, typnamespace FROM pg_type) AS named(class, object, version, schema) \
      JOIN pg_namespace AS n ON n.oid = schema WHERE object >= 16384 AND n.nspname !~ '^pg_t'";
 
-/// Who reads and writes the rows of a table, unless he could anyway.
+/// Who reads and writes the rows of a table, or sets a sequence, unless he could anyway.
 const OWNERS: &str = "SELECT translate(format('%I.%I belongs to %I', n.nspname, c.relname, r.rolname), E'\\n\\r', '  ') \
      FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace JOIN pg_roles AS r ON r.oid = c.relowner \
-     WHERE c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND NOT r.rolsuper AND n.nspname <> 'mtm_move'";
+     WHERE (c.relkind IN ('r', 'p') AND c.relpersistence = 'p' OR c.relkind = 'S' AND c.relpersistence <> 't') \
+       AND NOT r.rolsuper AND n.nspname <> 'mtm_move'";
 
 /// What a role may do beyond its privileges.
 const POWERS: &str = "SELECT translate(format('role %I %s', r.rolname, power), E'\\n\\r', '  '), r.rolname \
@@ -173,10 +171,6 @@ pub(super) const PATH_OF_VIEW: &str = r#"SELECT set_config('search_path',
 /// What the user can do about it.
 pub(super) const ADVICE: &str = "what ordinary roles have written would run as a superuser; say --trust-owners if \
      these roles may become that";
-
-fn applies_as_superuser(side: &Node) -> Result<bool> {
-    Ok(schema::major(side)? < APPLIES_AS_OWNER)
-}
 
 /// What would get a superuser's rights on the `new` side, of all that a session of the old one sees.
 pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
@@ -273,11 +267,9 @@ pub(super) fn no_stored_role(sides: &Sides) -> Result<()> {
 }
 
 /// # Errors
-/// When a side that takes rows would run something for them as a superuser.
-pub(super) fn may_follow(side: &Node, name: &str) -> Result<()> {
-    if !applies_as_superuser(side)? {
-        return Ok(());
-    }
+/// When a side has got code of ordinary roles since the first run. Comparisons call it in the mover's session, and even a
+/// subscription that applies rows as their owner computes the constants of indexes as a superuser.
+pub(super) fn no_code(side: &Node, name: &str) -> Result<()> {
     let found = side.ask(CODE, &[]);
     let found = found.with_context(|| format!("could not look at the {name} side"))?;
     refuse(&found.concat()).with_context(|| format!("on the {name} side"))

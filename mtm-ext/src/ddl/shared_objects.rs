@@ -30,6 +30,7 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, query: *const c_cha
     unsafe {
         keep_database((*pstmt).utilityStmt);
         refuse_on_copy((*pstmt).utilityStmt);
+        refuse_while_compared((*pstmt).utilityStmt);
         if !other_databases::is_other_database() {
             return Looked::Runs(pstmt);
         }
@@ -72,6 +73,27 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, query: *const c_cha
             }
         }
         Looked::Runs(hashed.unwrap_or(pstmt))
+    }
+}
+
+/// An ERROR while `init_cluster` makes this server a node: it has compared the roles, and nothing travels yet.
+unsafe fn refuse_while_compared(stmt: *mut pg_sys::Node) {
+    // SAFETY: a utility statement.
+    let concerns_roles = || unsafe {
+        matches!(tag(stmt), NodeTag::T_DropOwnedStmt | NodeTag::T_ReassignOwnedStmt)
+            || is_global(stmt)
+    };
+    if shmem::header().configured.load(Ordering::Acquire) == 0
+        && !(session::login().superuser && session::is_admin())
+        && concerns_roles()
+        && !xact::pass_gate_of_roles()
+    {
+        report::error(
+            PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW,
+            "[multimaster] this server takes no changes of roles while it becomes a node",
+            "mtm.init_cluster() is running.",
+            "Try the transaction again when that has ended.",
+        );
     }
 }
 

@@ -489,9 +489,11 @@ fn writers_meanwhile(a: &Arena) -> Result<()> {
             sees("wait_event = 'relation'")?;
             let refused =
                 ["INSERT INTO t VALUES (2)", "CREATE SCHEMA s"].map(|sql| writer.refused(sql));
+            let elsewhere =
+                trio.servers[1].connect_as("postgres", "xtask")?.refused("CREATE ROLE late");
             writer.run("SELECT FROM t")?;
             reader.run("COMMIT")?;
-            refused.into_iter().collect::<Result<Vec<_>>>()
+            refused.into_iter().chain([elsewhere]).collect::<Result<Vec<_>>>()
         },
     );
     ensure!(refused?.iter().all(|error| error.state == "57P03"), "refused for another reason");

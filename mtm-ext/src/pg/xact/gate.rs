@@ -6,10 +6,13 @@
 use super::my_database;
 use pgrx::pg_sys::{self, LockAcquireResult};
 
+/// Stands for what all databases have in common.
+const SHARED: u32 = 0;
+
 /// Takes an advisory lock of a third kind, which no function of the server can name.
-fn lock(mode: u32, for_session: bool) -> bool {
+fn lock(database: u32, mode: u32, for_session: bool) -> bool {
     let tag = pg_sys::LOCKTAG {
-        locktag_field1: my_database(),
+        locktag_field1: database,
         locktag_field2: 0,
         locktag_field3: 0,
         locktag_field4: 3,
@@ -25,10 +28,16 @@ fn lock(mode: u32, for_session: bool) -> bool {
 
 /// Whether it is open. Then it stays so until this transaction ends.
 pub fn pass_gate() -> bool {
-    lock(pg_sys::ShareLock, false)
+    lock(my_database(), pg_sys::ShareLock, false)
+}
+
+/// The same for who changes roles, in any database.
+pub fn pass_gate_of_roles() -> bool {
+    lock(SHARED, pg_sys::ShareLock, false)
 }
 
 /// Closes it until this session ends, or gives up its advisory locks.
 pub fn close_gate() {
-    lock(pg_sys::ExclusiveLock, true);
+    lock(SHARED, pg_sys::ExclusiveLock, true);
+    lock(my_database(), pg_sys::ExclusiveLock, true);
 }

@@ -12,7 +12,7 @@ pub use checks::{
     check_left_behind, check_notifications, check_preparable, check_queue, check_serializable,
     do_what_can_fail, drop_notifications_if_full, fire_deferred, has_notifications, lock_queue_for,
 };
-pub use gate::{close_gate, pass_gate};
+pub use gate::{close_gate, pass_gate, pass_gate_of_roles};
 pub use lock_table::{await_lock_places, say_lock_table_is_full, transfer_fast_path_locks};
 pub use locks::{
     exclusively_locked_relations, has_row_lock, holds_advisory_locks, is_trying_a_row, lock_again,

@@ -3,7 +3,7 @@
 use crate::pg::callbacks::callbacks;
 use crate::pg::parse::tag;
 use crate::pg::spi::Spi;
-use crate::pg::{sqlrun, xact};
+use crate::pg::{rights, sqlrun, xact};
 use mtm_core::Gid;
 use mtm_node::user::{Name, User};
 use mtm_paxos::commit::Decree;
@@ -62,8 +62,24 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, top_level: bool) ->
     let Some((first, user)) = (callbacks().find_prepared)(&name, decree) else {
         return Course::Server;
     };
-    if !may_end(&user) {
-        return Course::Server; // which says why not
+    // In the server's words. It would look by the name, which may be a newer transaction's, and end that on this node alone.
+    match may_end(&user) {
+        Some(true) => {}
+        Some(false) => crate::report::error(
+            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            "permission denied to finish prepared transaction",
+            "",
+            "Must be superuser or the user that prepared the transaction.",
+        ),
+        None => crate::report::error(
+            PgSqlErrorCode::ERRCODE_UNDEFINED_OBJECT,
+            format!(
+                "prepared transaction with identifier \"{}\" does not exist",
+                text.to_string_lossy()
+            ),
+            "",
+            "",
+        ),
     }
     (callbacks().end_prepared)(first, &name, decree);
     Course::Done
@@ -106,20 +122,19 @@ pub(super) fn after() {
     (callbacks().after_prepare)();
 }
 
-/// Whether the server lets this session end the transaction.
-fn may_end(user: &User) -> bool {
-    let mut may = false;
+/// Whether the server lets this session end the transaction; `None` if it has ended.
+fn may_end(user: &User) -> Option<bool> {
+    let mut owner = None;
     let ask = || {
-        let found: Result<bool, spi::Error> = Spi::connect(|client| {
-            let query = "SELECT 1 FROM pg_catalog.pg_prepared_xacts \
-                 WHERE transaction = pg_catalog.xidin(pg_catalog.textout($1)) \
-                 AND (owner = current_user OR (SELECT rolsuper FROM pg_catalog.pg_roles \
-                      WHERE rolname = current_user))";
-            let local = user.local.to_string();
-            Ok(!client.select(query, Some(1), &[local.as_str().into()])?.is_empty())
+        let query = "SELECT ownerid FROM pg_catalog.pg_prepared_xact() \
+             WHERE transaction = pg_catalog.xidin(pg_catalog.textout($1))";
+        let local = user.local.to_string();
+        owner = Spi::connect(|client| {
+            let mut rows = client.select(query, Some(1), &[local.as_str().into()]).ok()?;
+            rows.next()?.get::<pg_sys::Oid>(1).ok()?
         });
-        may = found.unwrap_or(false);
     };
     sqlrun::with_snapshot(ask);
-    may
+    let role = rights::User::current().role();
+    Some(owner? == role || rights::is_superuser(role))
 }

@@ -64,6 +64,7 @@ pub fn pre_prepare() {
             work.iter_mut().for_each(|(work, _)| work.owner.clone_from(&owner))
         });
     }
+    super::subscriptions::note_truncated();
     announce_used_sequences();
     crate::ddl::announce_changes();
     crate::rows::large_objects::announce();

@@ -16,7 +16,7 @@ thread_local! {
 /// Before each commit, also of nothing: an update of a row that this node still lacks would be skipped for good.
 pub(super) fn before_commit() {
     if !xact::is_subscriber() || !cluster::replicates() {
-        return;
+        return note_truncated();
     }
     subscription_progress::withhold();
     let recovered = access::last_recovery_if_serving();
@@ -33,9 +33,19 @@ pub(super) fn before_commit() {
     if began.is_none() {
         subscription_progress::restore();
     }
-    // Its TRUNCATE takes no writer's lock.
+    note_truncated();
+}
+
+/// Its TRUNCATE takes no writer's lock. Also before a PREPARE, and as `mtm_admin`: those are refused for what they have written.
+pub(super) fn note_truncated() {
+    if !xact::is_subscriber() || !cluster::replicates() && !writes_past_cluster::is_past() {
+        return;
+    }
     let mut emptied = xact::exclusively_locked_relations();
     if emptied.iter().copied().any(writes_past_cluster::has_replicated_rows) {
+        if writes_past_cluster::is_past() {
+            return writes_past_cluster::writes();
+        }
         xact::mark_replicable();
         // A trigger may have dropped one.
         emptied.retain(|table| !sqlrun::relation_name(*table).is_empty());

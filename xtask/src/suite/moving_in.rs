@@ -14,6 +14,7 @@ checks!("moving_in":
     progress_survives_a_crash,
     a_subscription_fills_all_nodes,
     what_others_commit_is_not_pulled_again,
+    no_subscription_truncates_on_one_node,
 );
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -167,4 +168,50 @@ fn what_others_commit_is_not_pulled_again(a: &Arena) -> Result<()> {
         "SET ROLE pg_write_all_data; INSERT INTO mtm.recovered_progress VALUES ('pg_1', 1)";
     ensure!(a.on(1)?.refused(forged)?.state == "42501");
     a.expect("SELECT count(*), (SELECT v FROM m_both) FROM m_once", "2,1")
+}
+
+/// Neither in two phases, nor under the administrators' name.
+fn no_subscription_truncates_on_one_node(a: &Arena) -> Result<()> {
+    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+        return Ok(());
+    }
+    let publisher = a.cluster.node(2)?;
+    publisher.connect_as("postgres", "xtask")?.run("CREATE DATABASE m_empties")?;
+    let source = publisher.connect_as("m_empties", "xtask")?;
+    source.run(
+        "CREATE TABLE m_stays(id int PRIMARY KEY); CREATE PUBLICATION m_stays FOR ALL TABLES",
+    )?;
+    a.run(
+        1,
+        "CREATE ROLE m_empties LOGIN; CREATE TABLE m_stays(id int PRIMARY KEY); INSERT INTO m_stays VALUES (1);
+         ALTER TABLE m_stays OWNER TO m_empties",
+    )?;
+    let no_password = if crate::host::major() >= 16 { ", password_required = false" } else { "" };
+    for (two_phase, name) in [(true, "other"), (false, "mtm_admin")] {
+        a.run(
+            1,
+            &format!(
+                "ALTER ROLE m_empties SUPERUSER; ALTER ROLE m_empties SET application_name = {name}"
+            ),
+        )?;
+        let session = a.on(1)?.patience(PATIENCE);
+        session.run(&format!(
+            "CREATE SUBSCRIPTION m_stays CONNECTION '{} dbname=m_empties' PUBLICATION m_stays
+             WITH (copy_data = false, enabled = false, two_phase = {two_phase}{no_password})",
+            publisher.conninfo()
+        ))?;
+        session.run("ALTER SUBSCRIPTION m_stays OWNER TO m_empties")?;
+        session.run("ALTER ROLE m_empties NOSUPERUSER")?;
+        session.run("ALTER SUBSCRIPTION m_stays ENABLE")?;
+        source.run("BEGIN; TRUNCATE m_stays; PREPARE TRANSACTION 'm_stays'")?;
+        source.run("COMMIT PREPARED 'm_stays'")?;
+        let has_tried = "SELECT apply_error_count > 0 OR NOT EXISTS (TABLE m_stays)
+                           FROM pg_stat_subscription_stats WHERE subname = 'm_stays'";
+        until("the subscription has tried", PATIENCE, || {
+            Ok((a.ask(1, has_tried)? == "t").then_some(()))
+        })?;
+        session.run("DROP SUBSCRIPTION m_stays")?;
+        a.expect("SELECT count(*) FROM m_stays", "1")?;
+    }
+    a.run(1, "DROP TABLE m_stays; DROP ROLE m_empties").map(drop)
 }

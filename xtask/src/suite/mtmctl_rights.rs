@@ -218,7 +218,11 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
     new.server.session(1)?.run(
         "ALTER ROLE ctl_namesake NOSUPERUSER; GRANT CREATE ON DATABASE postgres TO ctl_namesake",
     )?;
-    old.server.session(1)?.run("GRANT ctl_namesake TO ctl_owner")?;
+    old.server.session(1)?.run("ALTER ROLE ctl_namesake SUPERUSER")?;
+    old.moves(&new, &[], false, &["role ctl_namesake is a superuser on the old side only"])?;
+    old.server
+        .session(1)?
+        .run("ALTER ROLE ctl_namesake NOSUPERUSER; GRANT ctl_namesake TO ctl_owner")?;
     old.moves(&new, &[], false, &["role ctl_owner is a member of ctl_namesake"])?;
     new.server.session(1)?.run("GRANT ctl_namesake TO ctl_owner")?;
     old.server.session(1)?.run("GRANT ctl_namesake TO ctl_owner WITH ADMIN OPTION")?;
@@ -366,7 +370,7 @@ fn a_view_is_filled_with_what_its_owner_trusts(a: &Arena) -> Result<()> {
     old.server.session(1)?.run(
         "CREATE ROLE ctl_viewer; CREATE SCHEMA AUTHORIZATION ctl_viewer; SET ROLE ctl_viewer; SET search_path = ctl_viewer;
          CREATE FUNCTION f(varchar) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower($1)';
-         CREATE TABLE t(v varchar PRIMARY KEY); INSERT INTO t VALUES ('A'), ('B'); CREATE POLICY p ON t USING (v = 'A');
+         CREATE TABLE t(v varchar PRIMARY KEY); INSERT INTO t VALUES ('A'), ('B'); CREATE POLICY p ON t USING (v = 'A' OR session_user <> 'ctl_viewer');
          ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
          CREATE MATERIALIZED VIEW v AS SELECT f(v) FROM t",
     )?;
@@ -381,7 +385,7 @@ fn a_view_is_filled_with_what_its_owner_trusts(a: &Arena) -> Result<()> {
     let filled = new
         .server
         .session(1)?
-        .one("SELECT f || ' ' || own FROM ctl_viewer.v AS theirs, public.v")?;
+        .one("SELECT string_agg(f || ' ' || own, ', ') FROM ctl_viewer.v AS theirs, public.v")?;
     ensure!(filled == "a ctl_owner", "{filled}");
     old.server.destroy()?;
     new.server.destroy()

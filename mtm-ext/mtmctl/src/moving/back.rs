@@ -77,6 +77,9 @@ pub(super) fn run(there: &Sides, wish: Wish) -> Result<()> {
             facts.subscribed,
             "there is no way back: --switch was run without --way-back, or --finish has closed it"
         );
+        if !back.trusted {
+            super::trust::no_code(&there.old, "old")?;
+        }
         schema::compare(&back, &[])?;
         rows::add(&back)?;
     }

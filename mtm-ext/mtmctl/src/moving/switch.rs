@@ -31,6 +31,10 @@ const EMPTY_VIEWS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relnam
      FROM pg_catalog.pg_class AS c JOIN pg_catalog.pg_namespace AS n ON n.oid = c.relnamespace \
      WHERE c.relkind = 'm' AND NOT c.relispopulated ORDER BY c.oid";
 
+/// Policies and views may decide by `session_user` what the owner of `:view` gets.
+const AS_OWNER: &str = "SELECT set_config('session_authorization', pg_get_userbyid(relowner), false) \
+     FROM pg_class WHERE oid = :'view'::regclass; ";
+
 /// Which way the database goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
@@ -76,10 +80,11 @@ fn compare_all(sides: &Sides) -> Result<()> {
         };
         // It has what its owner may see. A superuser's would run other roles' policies, through their views.
         let policies = if is_ordinary { "SET row_security = on; " } else { "" };
+        let session = if is_ordinary && !sides.trusted { AS_OWNER } else { "" };
         let step = Step::begin(&refresh);
         sides
             .new
-            .ask(&format!("{policies}{path}{refresh}"), &[("view", view)])
+            .ask(&format!("{session}{policies}{path}{refresh}"), &[("view", view)])
             .with_context(|| format!("the new side failed in {refresh}{advice}"))?;
         step.end();
     }

@@ -23,6 +23,7 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
      code(class, object, owner, tree) AS ( \
        SELECT o.tableoid, o.oid, coalesce(c.relowner, t.typowner), o.conbin::text FROM pg_constraint AS o \
          LEFT JOIN pg_class AS c ON c.oid = o.conrelid LEFT JOIN pg_type AS t ON t.oid = o.contypid \
+         WHERE c.relpersistence IS DISTINCT FROM 't' \
        UNION ALL SELECT c.tableoid, c.oid, c.relowner, concat(i.indexprs, i.indpred) \
          FROM pg_index AS i JOIN pg_class AS c ON c.oid = i.indexrelid WHERE c.relpersistence <> 't' \
        UNION ALL SELECT d.tableoid, d.oid, c.relowner, d.adbin::text \
@@ -184,6 +185,12 @@ pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
     let (there, holders) = (new.ask(POWERS, &[])?, new.ask(HOLDERS, &[])?.concat());
     let raised = there.iter().filter(|row| is_raised(row));
     found.extend(raised.map(|row| format!("{} on the new side only", row[0])));
+    // He would own the tables and functions of his namesake.
+    let ordinary =
+        new.ask("SELECT quote_ident(rolname) FROM pg_roles WHERE NOT rolsuper", &[])?.concat();
+    let superusers = old.ask("SELECT quote_ident(rolname) FROM pg_roles WHERE rolsuper")?.concat();
+    let lowered = superusers.iter().filter(|role| ordinary.contains(role));
+    found.extend(lowered.map(|role| format!("role {role} is a superuser on the old side only")));
     let joins = |row: &&Vec<String>| {
         !there.contains(row) && holders.iter().any(|end| row[0].ends_with(end))
     };

@@ -29,9 +29,12 @@ pub(super) fn part_begins() {
     unsafe { pg_sys::AtEOSubXact_HashTables(false, level()) };
     crate::ddl::note_writes_in_rewrites();
     // SAFETY: a subtransaction's resource owner has that of its parent above it.
-    keep_for(level() - 1, unsafe {
-        pg_sys::ResourceOwnerGetParent(pg_sys::CurTransactionResourceOwner)
-    });
+    let parent = unsafe { pg_sys::ResourceOwnerGetParent(pg_sys::CurTransactionResourceOwner) };
+    keep_for(level() - 1, parent);
+    if xact::is_marked_replicable() {
+        // Schema changes stay, too: nobody may write under the old names meanwhile.
+        xact::lock_definitions_again(parent);
+    }
 }
 
 /// Takes them over now, for who counts how often they are taken from here on.

@@ -21,6 +21,7 @@ checks!("unsent_writes":
     into_a_large_object_that_is_gone,
     through_an_unlogged_parent,
     by_a_cursor_that_fails_later,
+    such_a_cursor_leaves_its_schema_changes_locked,
     by_a_plan_whose_lock_a_cursor_has_lost,
     into_a_partition_that_is_being_detached,
     by_a_kept_plan_in_a_rewrite,
@@ -251,6 +252,39 @@ fn by_a_cursor_that_fails_later(a: &Arena) -> Result<()> {
         let refused = session.refused(&format!("INSERT INTO t VALUES (5); {rewrite}"))?;
         ensure!(refused.state == "0A000", "{refused}");
     }
+    Ok(())
+}
+
+/// Otherwise a row is written under a name that is another role's table's when it gets to the peers.
+fn such_a_cursor_leaves_its_schema_changes_locked(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (renames, writes) = (owner(a, "uw_swaps")?, session_of(a, 1, "uw_swaps")?);
+    a.run(
+        1,
+        &format!(
+            "GRANT CREATE ON DATABASE {DATABASE} TO uw_swaps;
+             CREATE SCHEMA uw_theirs AUTHORIZATION uw_swaps; CREATE TABLE uw_theirs.t(id int PRIMARY KEY)"
+        ),
+    )?;
+    renames.run(
+        "CREATE SCHEMA uw_mine; CREATE TABLE uw_mine.t(id int PRIMARY KEY);
+         CREATE FUNCTION f(i int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN IF i = 2 THEN RAISE 'no'; END IF;
+           ALTER SCHEMA uw_mine RENAME TO uw_former; ALTER SCHEMA uw_theirs RENAME TO uw_mine; RETURN i; END $$",
+    )?;
+    renames.run("BEGIN; DECLARE c NO SCROLL CURSOR FOR SELECT f(i) FROM generate_series(1, 2) i; FETCH c; SAVEPOINT s")?;
+    renames.refused("FETCH c")?;
+    renames.run("ROLLBACK TO s")?;
+    let error = writes
+        .run("BEGIN; SET LOCAL lock_timeout = '100ms'; INSERT INTO uw_mine.t VALUES (1)")
+        .err();
+    renames.run("COMMIT")?;
+    writes.run("COMMIT")?;
+    let untouched = a.expect("SELECT count(*) FROM uw_mine.t", "0");
+    a.run(1, "DROP OWNED BY uw_swaps CASCADE")?;
+    untouched?;
+    ensure!(error.as_ref().is_some_and(|error| error.state == "55P03"), "{error:?}");
     Ok(())
 }
 

@@ -52,11 +52,34 @@ pub fn times_row_locked(relation: pg_sys::Oid) -> i64 {
 
 /// Takes a lock that it holds once more: for the resource owner of one of its running (sub)transactions.
 pub fn lock_again(relation: pg_sys::Oid, mode: u32, owner: pg_sys::ResourceOwner) {
+    take_for(&tag_of(relation), mode, owner);
+}
+
+/// The same of those that schema changes take: all on objects, and on users' relations those above a writer's.
+pub fn lock_definitions_again(owner: pg_sys::ResourceOwner) {
+    let mut held = Vec::new();
+    each_held_lock(|tag, modes| {
+        let weakest = match u32::from(tag.locktag_type) {
+            pg_sys::LockTagType::LOCKTAG_OBJECT => pg_sys::AccessShareLock,
+            pg_sys::LockTagType::LOCKTAG_RELATION
+                if tag.locktag_field2 >= pg_sys::FirstNormalObjectId =>
+            {
+                pg_sys::ShareUpdateExclusiveLock
+            }
+            _ => return,
+        };
+        let modes = (weakest..=pg_sys::AccessExclusiveLock).filter(|mode| modes & 1 << mode != 0);
+        held.extend(modes.map(|mode| (*tag, mode)));
+    });
+    held.iter().for_each(|(tag, mode)| take_for(tag, *mode, owner));
+}
+
+fn take_for(tag: &pg_sys::LOCKTAG, mode: u32, owner: pg_sys::ResourceOwner) {
     // SAFETY: inside a transaction; after an error its abort sets the owner anew.
     unsafe {
         let before = pg_sys::CurrentResourceOwner;
         pg_sys::CurrentResourceOwner = owner;
-        compat::acquire_lock(&tag_of(relation), mode.cast_signed());
+        compat::acquire_lock(tag, mode.cast_signed());
         pg_sys::CurrentResourceOwner = before;
     }
 }

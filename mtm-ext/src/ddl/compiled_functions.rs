@@ -298,6 +298,10 @@ pub(super) fn called(function: Oid) {
     if function.to_u32() < pg_sys::FirstGenbkiObjectId {
         return built_in(function);
     }
+    // Nobody tells of the calls of an extension's function in C either.
+    if !applying::running() && kind(function) == Kind::Server {
+        built_in(function);
+    }
     if Caller::current().is_some() {
         refuse_validator(function);
         refuse_lasting_connection(function);

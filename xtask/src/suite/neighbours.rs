@@ -162,6 +162,18 @@ fn queries_of_built_in_functions(a: &Arena) -> Result<()> {
          CREATE TABLE looks(id int PRIMARY KEY); CREATE INDEX ON looks((id::peeks))",
     )?;
     session_of(a, 2, "nb_bea")?.run("INSERT INTO looks VALUES (1)")?;
+    // An extension's function in C can run queries, too.
+    a.run(
+        1,
+        "CREATE FUNCTION nb_bea.reads(text, int2vector, int, text[], text[]) RETURNS text STRICT
+           LANGUAGE c AS 'dblink', 'dblink_build_sql_insert'; ALTER FUNCTION nb_bea.reads OWNER TO nb_bea",
+    )?;
+    session_of(a, 1, "nb_bea")?.run(
+        "CREATE VIEW v AS SELECT 1 AS k, (SELECT mail FROM nb_ada.shown);
+         CREATE DOMAIN asks AS int CHECK (reads('nb_bea.v', '1', 1, '{1}', '{1}') NOT LIKE '%secret%');
+         CREATE TABLE again(id int PRIMARY KEY); CREATE INDEX ON again((id::asks))",
+    )?;
+    session_of(a, 2, "nb_bea")?.run("INSERT INTO again VALUES (1)")?;
     gone(a, "nb_ada", "nb_bea")
 }
 

@@ -29,6 +29,13 @@ fn nobody_skips_what_a_node_has_missed(a: &Arena) -> Result<()> {
         for id in [1, 2] {
             let session = admin(a, id)?;
             session.run("CHECKPOINT")?;
+            for call in [
+                "pg_replication_slot_advance('mtm_slot_3', pg_current_wal_lsn())",
+                "pg_logical_slot_get_binary_changes('mtm_slot_3', NULL, NULL)",
+            ] {
+                states.push(session.run(&format!("SELECT {call}")).err().map(|error| error.state));
+            }
+            // Last: a walsender says its error before it lets the slot go.
             let end = session.one("SELECT pg_current_wal_lsn()")?;
             let drained = client("pg_recvlogical")
                 .args(["--start", "--no-loop", "--slot=mtm_slot_3", "--file=-", "--endpos", &end])
@@ -36,12 +43,6 @@ fn nobody_skips_what_a_node_has_missed(a: &Arena) -> Result<()> {
                 .output()?;
             let said = String::from_utf8_lossy(&drained.stderr);
             ensure!(said.contains("cannot advance"), "pg_recvlogical: {said}");
-            for call in [
-                "pg_replication_slot_advance('mtm_slot_3', pg_current_wal_lsn())",
-                "pg_logical_slot_get_binary_changes('mtm_slot_3', NULL, NULL)",
-            ] {
-                states.push(session.run(&format!("SELECT {call}")).err().map(|error| error.state));
-            }
         }
         Ok(states)
     };

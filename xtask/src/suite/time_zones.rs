@@ -24,7 +24,10 @@ fn that_of_the_database_shifts_no_moment(a: &Arena) -> Result<()> {
     without_three(a, "INSERT INTO tz_moments VALUES (1, '{epoch}')")?;
     all_are_online(a)?;
     a.run(1, &format!("ALTER DATABASE {DATABASE} RESET TimeZone"))?;
-    a.expect("SELECT v[1] = 'epoch' FROM tz_moments", "t")
+    // Its workers would keep the zone.
+    without_three(a, "INSERT INTO tz_moments VALUES (2, '{epoch}')")?;
+    all_are_online(a)?;
+    a.expect("SELECT bool_and(v[1] = 'epoch') FROM tz_moments", "t")
 }
 
 fn no_time_gets_another_offset(a: &Arena) -> Result<()> {

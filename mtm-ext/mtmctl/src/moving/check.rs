@@ -180,10 +180,15 @@ const NEW: &[(Weight, &str)] = &[
     ),
 ];
 
-/// Types that cannot be compared, so that a row without a key is not found again by them.
-const NO_EQUALITY: &str = "a.attnum > 0 AND NOT a.attisdropped AND a.atttypid IN ('json'::regtype, 'xml'::regtype, \
-     'point'::regtype, 'line'::regtype, 'lseg'::regtype, 'box'::regtype, 'path'::regtype, 'polygon'::regtype, \
-     'circle'::regtype)";
+/// The column `a` has a type within it that cannot be compared, so that a row without a key is not found again.
+const NO_EQUALITY: &str = "a.attnum > 0 AND NOT a.attisdropped AND EXISTS ( \
+     WITH RECURSIVE part(oid) AS (SELECT a.atttypid UNION SELECT inner_type FROM part JOIN pg_type AS t USING (oid), LATERAL ( \
+       SELECT t.typbasetype UNION ALL SELECT t.typelem WHERE t.typlen = -1 \
+       UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = t.typrelid AND attnum > 0) AS parts(inner_type)) \
+     SELECT FROM part JOIN pg_type AS t USING (oid) WHERE t.typtype = 'b' AND (t.typelem = 0 OR t.typlen <> -1) AND NOT EXISTS ( \
+       SELECT FROM pg_opclass AS o JOIN pg_am AS m ON m.oid = o.opcmethod WHERE o.opcdefault AND m.amname IN ('btree', 'hash') \
+         AND (o.opcintype = t.oid OR EXISTS (SELECT FROM pg_cast \
+           WHERE (castsource, casttarget) = (t.oid, o.opcintype) AND castmethod = 'b' AND castcontext = 'i'))))";
 
 /// Prints what is found.
 ///
@@ -285,7 +290,7 @@ fn about_tables(sides: &Sides) -> Result<Vec<(Weight, String)>> {
         (
             Note,
             format!(
-                "SELECT format('%s of rows in %s tables', pg_size_pretty(sum(pg_table_size(c.oid))), count(*)) FROM {TABLES}"
+                "SELECT format('%s of rows in %s tables', pg_size_pretty(coalesce(sum(pg_table_size(c.oid)), 0)), count(*)) FROM {TABLES}"
             ),
         ),
     ];

@@ -26,12 +26,13 @@ const CREATE: &str = "CREATE TABLE IF NOT EXISTS mtm_move.moment (number bigint 
      ALTER TABLE mtm_move.identity ENABLE ROW LEVEL SECURITY; \
      CREATE PUBLICATION mtm_move FOR TABLE ONLY mtm_move.moment;";
 /// Rows of a published table that has no key can be changed only if the whole old row is logged.
-const KEYLESS: &str = "c.relreplident = 'n' OR c.relreplident = 'd' AND NOT EXISTS ( \
-     SELECT FROM pg_catalog.pg_index AS i WHERE i.indrelid = c.oid AND i.indisprimary AND i.indimmediate)";
+const KEYLESS: &str = "c.relreplident <> 'f' AND NOT EXISTS (SELECT FROM pg_catalog.pg_index AS i \
+     WHERE i.indrelid = c.oid AND i.indimmediate AND i.indisvalid \
+     AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END)";
 const UNPUBLISHED: &str = "NOT EXISTS (SELECT FROM pg_catalog.pg_publication_rel AS r \
      JOIN pg_catalog.pg_publication AS p ON p.oid = r.prpubid WHERE p.pubname = 'mtm_move' AND r.prrelid = c.oid)";
 const RESTORE: &str = "DO $do$ DECLARE t record; BEGIN \
-     FOR t IN SELECT pg_catalog.to_regclass(relation) AS relation, CASE was WHEN 'n' THEN 'NOTHING' ELSE 'DEFAULT' END AS was \
+     FOR t IN SELECT pg_catalog.to_regclass(relation) AS relation, CASE was WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END AS was \
        FROM mtm_move.identity WHERE pg_catalog.to_regclass(relation) IS NOT NULL LOOP \
        EXECUTE pg_catalog.format('ALTER TABLE %s REPLICA IDENTITY %s', t.relation, t.was); \
      END LOOP; END $do$; \

@@ -21,6 +21,7 @@ mod sides;
 mod steps;
 mod switch;
 mod trust;
+mod views;
 
 use crate::server;
 use anyhow::{Context, Result, bail};

@@ -29,6 +29,9 @@ checks!("mtmctl_rights":
     rows_are_not_copied_as_a_stored_role,
     no_view_is_filled_with_the_movers_keys,
     no_slice_is_taken_for_a_variable,
+    default_privileges_open_nothing,
+    views_without_data_stay_so,
+    rows_without_a_key_are_found_again,
 );
 
 /// Tells the server's log when it has a superuser's rights, or can get them.
@@ -515,6 +518,13 @@ fn no_view_is_filled_with_the_movers_keys(a: &Arena) -> Result<()> {
             &["public.ctl_far could log in", "role ctl_owner"],
         )?,
     };
+    if crate::host::major() >= 18 {
+        old.owner()?.run("DROP MATERIALIZED VIEW ctl_far")?;
+        old.moves(&new, &[], true, &["follows"])?;
+        old.owner()?.run("CREATE MATERIALIZED VIEW ctl_late AS SELECT 1")?;
+        new.owner()?.run("CREATE MATERIALIZED VIEW ctl_late AS SELECT 1 WITH NO DATA")?;
+        old.moves(&new, &["--switch"], false, &["public.ctl_late could log in"])?;
+    }
     old.server.destroy()?;
     new.server.destroy()
 }
@@ -530,6 +540,65 @@ fn no_slice_is_taken_for_a_variable(a: &Arena) -> Result<()> {
     let moved = old.moves(&new, &[], true, &["follows"]);
     new.nothing_ran("move")?;
     moved?;
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// Everything is made by the mover, and keeps its privileges when it gets its owner.
+fn default_privileges_open_nothing(a: &Arena) -> Result<()> {
+    let (old, new) = (Owned::new(a, "ctl-open-old")?, Owned::new(a, "ctl-open-new")?);
+    let (here, there) = (old.server.session(1)?, new.server.session(1)?);
+    here.run("CREATE TABLE ctl_closed(id int PRIMARY KEY); SELECT lo_from_bytea(7, 'secret')")?;
+    if crate::host::major() >= 18 {
+        here.run("ALTER DEFAULT PRIVILEGES GRANT SELECT ON LARGE OBJECTS TO ctl_owner")?;
+    }
+    there.run("ALTER DEFAULT PRIVILEGES IN SCHEMA public GRANT SELECT ON TABLES TO ctl_owner")?;
+    old.moves(&new, &[], false, &["default privileges", "to ctl_owner"])?;
+    there.run("ALTER DEFAULT PRIVILEGES IN SCHEMA public REVOKE ALL ON TABLES FROM ctl_owner")?;
+    old.moves(&new, &["--switch"], true, &["the database has moved"])?;
+    for reads in ["TABLE ctl_closed", "SELECT lo_get(7)"] {
+        let refused = new.owner()?.refused(reads)?;
+        ensure!(refused.state == "42501", "{refused}");
+    }
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// Their readers would get rows that they did not have. One that another view was filled from is needed for a while.
+fn views_without_data_stay_so(a: &Arena) -> Result<()> {
+    let (old, new) = (Owned::new(a, "ctl-empty-old")?, Owned::new(a, "ctl-empty-new")?);
+    old.owner()?.run(
+        "CREATE MATERIALIZED VIEW ctl_never AS SELECT 1 / i FROM generate_series(0, 1) AS i WITH NO DATA;
+         CREATE MATERIALIZED VIEW ctl_source AS SELECT 1; CREATE VIEW ctl_between AS TABLE ctl_source;
+         CREATE MATERIALIZED VIEW ctl_full AS TABLE ctl_between; REFRESH MATERIALIZED VIEW ctl_source WITH NO DATA",
+    )?;
+    old.moves(&new, &["--switch"], true, &["the database has moved"])?;
+    let filled = "SELECT string_agg(matviewname, ' ') FROM pg_matviews WHERE ispopulated";
+    let filled = new.owner()?.one(filled)?;
+    ensure!(filled == "ctl_full", "{filled}");
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// Otherwise one owner's table stops the move for all, or a move stops his updates.
+fn rows_without_a_key_are_found_again(a: &Arena) -> Result<()> {
+    let (old, new) = (Owned::new(a, "ctl-keyless-old")?, Owned::new(a, "ctl-keyless-new")?);
+    let owner = old.owner()?;
+    owner.run(
+        "CREATE SCHEMA odd; CREATE DOMAIN odd.d AS xml; CREATE TYPE odd.pair AS (n int, p point[]);
+         CREATE TABLE odd.a(v json[]); CREATE TABLE odd.b(v odd.d); CREATE TABLE odd.c(v odd.pair[]); CREATE TABLE odd.e(v jsonpath);
+         CREATE TYPE mood AS ENUM ('fine');
+         CREATE TABLE ctl_usual(id int NOT NULL, a varchar[], b mood, c int4range, d cidr, e name, f xid, g int2vector);
+         CREATE UNIQUE INDEX gone ON ctl_usual(id); ALTER TABLE ctl_usual REPLICA IDENTITY USING INDEX gone; DROP INDEX gone;
+         INSERT INTO ctl_usual VALUES (1, '{a}', 'fine', '[1,2]', '10/8', 'n', '3', '1 2')",
+    )?;
+    let said = old.moves(&new, &["--check"], false, &[])?;
+    ensure!(said.matches("column v cannot be compared").count() == 4, "{said}");
+    owner.run("DROP SCHEMA odd CASCADE")?;
+    old.moves(&new, &[], true, &["follows"])?;
+    owner.run("UPDATE ctl_usual SET id = 2")?;
+    old.moves(&new, &["--switch"], true, &["the database has moved"])?;
+    ensure!(new.owner()?.one("SELECT id FROM ctl_usual")? == "2", "the change has not arrived");
     old.server.destroy()?;
     new.server.destroy()
 }

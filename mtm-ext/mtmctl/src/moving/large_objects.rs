@@ -33,6 +33,10 @@ const DEFINITION: &str = "encode(convert_to(concat( \
        (SELECT format('COMMENT ON LARGE OBJECT %s IS %L;', m.oid, d.description) FROM pg_description AS d \
          WHERE (d.objoid, d.classoid, d.objsubid) = (m.oid, 'pg_largeobject'::regclass, 0)) \
      ), 'UTF8'), 'hex')";
+/// The statements that take back what default privileges have given on the object `m`; conditions may follow.
+const UNDO_DEFAULTS: &str = "SELECT concat(string_agg(format('REVOKE ALL ON LARGE OBJECT %s FROM %s;', m.oid, \
+       CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END), '')) \
+     FROM pg_largeobject_metadata AS m, aclexplode(m.lomacl) AS a WHERE a.grantee <> m.lomowner";
 /// Which versions of its pages the object `m` has: that tells of a change without their bytes being read.
 const VERSIONS: &str = "(SELECT concat(count(*), ' ', sum(hashtextextended(p.xmin::text, p.pageno))) \
      FROM pg_largeobject AS p WHERE p.loid = m.oid)";
@@ -118,7 +122,7 @@ impl Copier {
             if kept.is_none() {
                 let definition = hex(&wanted.definition)?;
                 statements.push(format!(
-                    "DO $do$ BEGIN PERFORM lo_create({number}); \
+                    "DO $do$ BEGIN PERFORM lo_create({number}); EXECUTE ({UNDO_DEFAULTS} AND m.oid = {number}); \
                      EXECUTE convert_from('\\x{definition}', 'UTF8'); END $do$"
                 ));
             }

@@ -6,13 +6,13 @@ use super::gate;
 use super::hold::Hold;
 use super::indexes;
 use super::large_objects::Copier;
-use super::names;
 use super::nodes;
 use super::rows::{self, Follower};
 use super::schema;
 use super::sequences;
 use super::sides::Sides;
 use super::steps::Facts;
+use super::views;
 use crate::progress::Step;
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
@@ -24,16 +24,6 @@ const CATCHES_UP_WITHIN: Duration = Duration::from_secs(600);
 
 /// Until the very last step.
 const GOES_ON: &str = "writers go on where they are";
-
-/// With whether they belong to a superuser.
-const EMPTY_VIEWS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname), \
-       (SELECT rolsuper FROM pg_catalog.pg_roles WHERE oid = c.relowner) \
-     FROM pg_catalog.pg_class AS c JOIN pg_catalog.pg_namespace AS n ON n.oid = c.relnamespace \
-     WHERE c.relkind = 'm' AND NOT c.relispopulated ORDER BY c.oid";
-
-/// Policies and views may decide by `session_user` what the owner of `:view` gets.
-const AS_OWNER: &str = "SELECT set_config('session_authorization', pg_get_userbyid(relowner), false) \
-     FROM pg_class WHERE oid = :'view'::regclass; ";
 
 /// Which way the database goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,29 +55,7 @@ pub(super) fn run(sides: &Sides, facts: Facts, way: Way) -> Result<()> {
 fn compare_all(sides: &Sides) -> Result<()> {
     let mut follower = Follower::open(sides)?;
     catch_up(&mut follower)?;
-    for row in sides.new.ask(EMPTY_VIEWS, &[])? {
-        let view = names::checked(row.first().context("unexpected answer")?)?;
-        let refresh = format!("REFRESH MATERIALIZED VIEW {view}");
-        // The server does it as the view's owner, whose functions may need the usual path.
-        let is_ordinary = row.get(1).is_some_and(|superuser| superuser == "f");
-        let (path, advice) = match (is_ordinary, sides.trusted) {
-            (true, true) => ("RESET search_path; ", ""),
-            (true, false) => (
-                super::trust::PATH_OF_VIEW,
-                " (other roles' schemas are on its path only with --trust-owners)",
-            ),
-            (false, _) => ("", ""),
-        };
-        // It has what its owner may see. A superuser's would run other roles' policies, through their views.
-        let policies = if is_ordinary { "SET row_security = on; " } else { "" };
-        let session = if is_ordinary && !sides.trusted { AS_OWNER } else { "" };
-        let step = Step::begin(&refresh);
-        sides
-            .new
-            .ask(&format!("{session}{policies}{path}{refresh}"), &[("view", view)])
-            .with_context(|| format!("the new side failed in {refresh}{advice}"))?;
-        step.end();
-    }
+    views::fill(sides)?;
     compare::run(sides, &mut follower)
 }
 

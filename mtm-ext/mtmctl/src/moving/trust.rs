@@ -140,6 +140,12 @@ const STORED_ROLE: &str = "SELECT format('rows would be copied as role %I, as a 
        ORDER BY setrole = 0, setdatabase = 0 LIMIT 1) AS first(name) \
      WHERE name NOT IN ('none', session_user::text)";
 
+/// Who would get rights on all that is loaded. Functions and types are everybody's anyway; large objects are closed again.
+const OPENED: &str = "SELECT DISTINCT format('default privileges of role %I on the new side would open what is loaded to %s', \
+       current_user, CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END) \
+     FROM pg_default_acl, aclexplode(defaclacl) WHERE pg_get_userbyid(defaclrole) = current_user \
+       AND grantee <> defaclrole AND defaclobjtype <> 'L' AND (grantee <> 0 OR defaclobjtype NOT IN ('f', 'T'))";
+
 /// From this version on a foreign server can log in with the SCRAM keys of the session that uses it.
 const PASSES_KEYS: u32 = 18;
 
@@ -204,15 +210,32 @@ pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
     found.extend(raised.map(|name| format!("language {name} is untrusted on the new side only")));
     found.extend(old.ask(EXTENSIONS)?.concat());
     found.extend(old.ask(MEMBERS)?.concat());
-    if schema::major(new)? >= PASSES_KEYS
-        && let Some(role) = [old.ask(MAPPERS)?, new.ask(MAPPERS, &[])?].concat().concat().first()
-    {
-        found.extend(old.ask(FILLED)?.concat().iter().map(|view| {
-            format!("materialized view {view} could log in as --to does, by a user mapping of role {role}")
-        }));
+    if schema::major(new)? >= PASSES_KEYS {
+        let mappers = [old.ask(MAPPERS)?, new.ask(MAPPERS, &[])?].concat();
+        found.extend(logins(&old.ask(FILLED)?.concat(), &mappers.concat()));
     }
+    found.extend(new.ask(OPENED, &[])?.concat());
     found.extend(new.ask(PRESENT, &[])?.concat());
     Ok(found)
+}
+
+fn logins(views: &[String], mappers: &[String]) -> Vec<String> {
+    let Some(role) = mappers.first() else { return Vec::new() };
+    let sentence = |view| {
+        format!(
+            "materialized view {view} could log in as --to does, by a user mapping of role {role}"
+        )
+    };
+    views.iter().map(sentence).collect()
+}
+
+/// # Errors
+/// When a view that is about to be filled could use the keys of the session.
+pub(super) fn no_logins(new: &Node) -> Result<()> {
+    if schema::major(new)? < PASSES_KEYS {
+        return Ok(());
+    }
+    refuse(&logins(&new.ask(FILLED, &[])?.concat(), &new.ask(MAPPERS, &[])?.concat()))
 }
 
 /// The first statement of the transaction that loads the schema: what was looked for may have come since.

@@ -188,6 +188,7 @@ pub(super) fn is_bookkeeping(relation: pg_sys::Oid) -> bool {
     unsafe {
         pg_sys::get_rel_namespace(relation) == pg_sys::get_namespace_oid(c"mtm".as_ptr(), true)
             && crate::rows::is_bookkeeping(b"mtm", &bytes(pg_sys::get_rel_name(relation)))
+            && pg_sys::get_extension_oid(c"multimaster".as_ptr(), true) != pg_sys::InvalidOid
     }
 }
 

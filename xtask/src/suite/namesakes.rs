@@ -16,6 +16,7 @@ checks!("namesakes":
     a_prepared_transaction_has_one_owner,
     a_role_is_renamed_while_its_setting_is_read,
     a_view_has_the_name_of_a_catalog,
+    another_database_has_tables_named_like_ours,
 );
 
 fn nobody_asks_under_a_name_that_is_not_committed(a: &Arena) -> Result<()> {
@@ -93,4 +94,13 @@ fn a_role_is_renamed_while_its_setting_is_read(a: &Arena) -> Result<()> {
 fn a_view_has_the_name_of_a_catalog(a: &Arena) -> Result<()> {
     owner(a, "nm_views")?.run("CREATE MATERIALIZED VIEW pg_am AS SELECT 1")?;
     a.expect("TABLE nm_views.pg_am", "1")
+}
+
+fn another_database_has_tables_named_like_ours(a: &Arena) -> Result<()> {
+    a.cluster.node(1)?.connect_as("postgres", "namesakes")?.run(
+        "BEGIN; CREATE SCHEMA mtm AUTHORIZATION pg_monitor; SET LOCAL ROLE pg_monitor;
+         CREATE TABLE mtm.full_identities(id int PRIMARY KEY REFERENCES mtm.full_identities);
+         INSERT INTO mtm.full_identities VALUES (1); TRUNCATE mtm.full_identities; ROLLBACK",
+    )?;
+    Ok(())
 }

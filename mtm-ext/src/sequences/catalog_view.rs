@@ -48,10 +48,15 @@ unsafe extern "C-unwind" fn planner(
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the server's arguments; planning may scribble on its query.
     unsafe {
-        if reads_catalog() {
-            visit(query.cast(), core::ptr::null_mut());
+        if !reads_catalog() {
+            return next_hook::plan(PREVIOUS, query, text, options, params);
         }
-        next_hook::plan(PREVIOUS, query, text, options, params)
+        // The plan may have a sequence's value in it, and then asks for no rights when it runs.
+        let is_for_this_role = pg_dump::is_reading();
+        visit(query.cast(), core::ptr::null_mut());
+        let plan = next_hook::plan(PREVIOUS, query, text, options, params);
+        (*plan).dependsOnRole |= is_for_this_role;
+        plan
     }
 }
 
@@ -131,7 +136,7 @@ unsafe fn is_dumped(entry: *const pg_sys::RangeTblEntry) -> bool {
     unsafe {
         (*entry).relkind as u8 == pg_sys::RELKIND_SEQUENCE
             && pg_dump::is_reading()
-            // The plan has the value, and would keep it for who calls the same function with fewer rights.
+            // The plan has the value, and a function would keep it.
             && rights::User::current().security_context() == 0
             && pg_dump::may_read((*entry).relid)
     }

@@ -45,6 +45,7 @@ checks!("changed_names":
     operators_of_keys_in_another_schema,
     no_function_reads_a_question,
     notes_of_nodes_are_no_data,
+    no_plan_keeps_a_sequence_for_the_next_role,
     notes_of_nodes_get_no_triggers,
     our_functions_get_no_overloads,
     no_owner_makes_a_large_object_local,
@@ -1065,4 +1066,16 @@ fn operators_of_keys_in_another_schema(a: &Arena) -> Result<()> {
     admin(a, 2)?.run("DROP SCHEMA cn_ext CASCADE; ALTER SCHEMA cn_was RENAME TO cn_ext")?;
     deleted?;
     a.run(1, "DROP TABLE cn_uses, cn_keys; DROP SCHEMA cn_ext CASCADE").map(drop)
+}
+
+/// The plans of a session like `pg_dump`'s have the value in them.
+fn no_plan_keeps_a_sequence_for_the_next_role(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE cn_dumped")?;
+    let session = a.cluster.node(1)?.connect_as(crate::server::DATABASE, "pg_dump")?;
+    session.run("BEGIN; SET LOCAL search_path = public; TABLE pg_sequence; PREPARE p AS TABLE cn_dumped; EXECUTE p")?;
+    let refused = session.refused("SET LOCAL ROLE pg_monitor; EXECUTE p");
+    session.run("ROLLBACK; DROP SEQUENCE cn_dumped")?;
+    let refused = refused?;
+    ensure!(refused.state == "42501", "{refused}");
+    Ok(())
 }

@@ -37,9 +37,11 @@ pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> 
 /// Whether a write is left out, and no error. A function that has another role's rights may rely on it to fail, as for a
 /// token that is used once: its caller would get what one server never gives him.
 fn may_leave_out() -> bool {
-    if watched::refuses() {
-        return false;
-    }
+    !watched::refuses() && has_own_rights()
+}
+
+/// Whether no SECURITY DEFINER function that is running gives more rights than he has for whom it was called.
+pub(super) fn has_own_rights() -> bool {
     if xact::is_autovacuum() {
         // It acts as the table's owner without this mark, which SECURITY DEFINER sets.
         return User::current().security_context() & pg_sys::SECURITY_LOCAL_USERID_CHANGE == 0;
@@ -60,17 +62,24 @@ unsafe fn written(desc: *const pg_sys::QueryDesc) -> Option<pg_sys::Oid> {
     // SAFETY: the caller's promise.
     unsafe {
         let plan = (*desc).plannedstmt;
-        let written = (*plan).resultRelations;
-        if written.is_null() {
-            return None;
-        }
         let relations = elements::<pg_sys::RangeTblEntry>((*plan).rtable);
         let mut tables = written_relations(plan);
-        if let Some(repair) = watched::repair() {
-            // What a rule adds has the same text.
-            let is_own = (*desc).sourceText == repair.text && (*plan).canSetTag;
-            let is_alone = !(*plan).hasModifyingCTE;
-            return tables.find(|table| !(is_own && is_alone && Some(*table) == repair.table));
+        // What a rule adds has the same text.
+        let own = |repair: &watched::Repair| (*desc).sourceText == repair.text && (*plan).canSetTag;
+        if let Some(repair) = watched::repair().filter(own) {
+            let is_of_rule = |table| (*plan).hasModifyingCTE && fires_rules(table);
+            return tables.find(|table| Some(*table) != repair.table || is_of_rule(*table));
+        }
+        // A rule's action is a query of its own, with its owner's rights. It names the table whose write is left out.
+        let mut targets = relations.iter().map(|entry| &**entry).filter(|entry| {
+            entry.rtekind == pg_sys::RTEKind::RTE_RELATION
+                && entry.rellockmode == pg_sys::RowExclusiveLock.cast_signed()
+        });
+        if let Some(ruled) = targets.find(|entry| fires_rules(entry.relid)) {
+            return Some(ruled.relid);
+        }
+        if watched::is_repairing() {
+            return tables.next();
         }
         // No function of a user's writes catalogs, but ours do.
         let is_view =
@@ -109,10 +118,32 @@ fn escapes_triggers(table: pg_sys::Oid, has_view: bool) -> bool {
             has_some
         }
     };
+    is_replica() && (has_view || super::family(table).into_iter().any(has_some))
+}
+
+/// Whether a table has rules that fire although a peer's work is done.
+fn fires_rules(table: pg_sys::Oid) -> bool {
+    const REPLICA_OR_ALWAYS: &[u8] = b"RA";
+    // SAFETY: the query has locked the table; it is open, and has so many rules.
+    is_replica()
+        && unsafe {
+            let relation = pg_sys::table_open(table, pg_sys::AccessShareLock.cast_signed());
+            let fires = (*relation).rd_rules.as_ref().is_some_and(|all| {
+                let rules =
+                    core::slice::from_raw_parts(all.rules, all.numLocks.unsigned_abs() as usize);
+                rules.iter().any(|rule| REPLICA_OR_ALWAYS.contains(&((**rule).enabled as u8)))
+            });
+            pg_sys::table_close(relation, pg_sys::AccessShareLock.cast_signed());
+            fires
+        }
+}
+
+/// What `session_replication_role` says.
+pub(super) fn is_replica() -> bool {
     // SAFETY: a setting of this process.
-    let fires_none = unsafe { pg_sys::SessionReplicationRole }
-        == pg_sys::SESSION_REPLICATION_ROLE_REPLICA.cast_signed();
-    fires_none && (has_view || super::family(table).into_iter().any(has_some))
+    unsafe {
+        pg_sys::SessionReplicationRole == pg_sys::SESSION_REPLICATION_ROLE_REPLICA.cast_signed()
+    }
 }
 
 /// The same for a statement without a plan, if a function gives it and not the server itself.
@@ -132,6 +163,16 @@ pub(super) unsafe fn skips_statement(
     let idle = [NodeTag::T_CheckPointStmt, NodeTag::T_ClusterStmt];
     // SAFETY: the caller's promise.
     if in_function && idle.contains(&unsafe { tag((*pstmt).utilityStmt) }) {
+        return true;
+    }
+    // No event trigger would see these, and their workers write for all nodes.
+    // SAFETY: the caller's promise.
+    if in_function
+        && unsafe { classify::command_tag((*pstmt).utilityStmt) }.ends_with(" SUBSCRIPTION")
+    {
+        if !may_leave_out() {
+            refuse("a subscription");
+        }
         return true;
     }
     // Not even what is on this node alone: the owner has been lent rights on a schema.
@@ -161,7 +202,7 @@ pub(super) unsafe fn skips_statement(
     // SAFETY: the caller's promise.
     let is_temporary =
         in_function && !writes && unsafe { capture::changes_schema((*pstmt).utilityStmt) };
-    if is_temporary && !super::temporary_in_scripts::has_scratch() {
+    if is_temporary && !super::temporary_in_scripts::is_like_a_session() {
         // The server refuses temporary tables here, but no types. The next user's statements would find them first.
         crate::report::error(
             pgrx::PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
@@ -170,7 +211,10 @@ pub(super) unsafe fn skips_statement(
             "",
         );
     }
-    writes
+    // SAFETY: the caller's promise.
+    let reindexes = in_function && unsafe { tag((*pstmt).utilityStmt) } == NodeTag::T_ReindexStmt;
+    // From version 17 on an event trigger may forbid that.
+    writes || reindexes && is_replica()
 }
 
 /// # Safety

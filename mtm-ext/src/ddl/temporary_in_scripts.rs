@@ -5,7 +5,8 @@
 //! schema is made for it and dropped with all that is in it, so that nothing of the transaction
 //! outlives it in the session, nor the other way round.
 
-use crate::pg::compat;
+use super::applying::{self, Execution};
+use crate::pg::{compat, parse};
 use pgrx::pg_sys;
 use std::cell::Cell;
 use std::ffi::{CStr, CString};
@@ -17,6 +18,39 @@ thread_local! {
 /// Whether what is temporary now goes with the running statement.
 pub(super) fn has_scratch() -> bool {
     IS_THERE.get()
+}
+
+/// Whether what runs has such a schema, and its event triggers fire as on its origin.
+pub(super) fn is_like_a_session() -> bool {
+    has_scratch() && applying::execution() == Execution::Whole
+}
+
+/// Refuses what the server refuses of its own temporary schemas, which it knows by their names.
+///
+/// # Safety
+/// `stmt` is a utility statement that is about to run.
+pub(super) unsafe fn check_statement(stmt: *const pg_sys::Node) {
+    // SAFETY: read as what its tag says; look-ups inside a transaction.
+    let moves = has_scratch()
+        && unsafe {
+            parse::tag(stmt) == pg_sys::NodeTag::T_AlterObjectSchemaStmt && {
+                let stmt = &*stmt.cast::<pg_sys::AlterObjectSchemaStmt>();
+                let from = match super::temporary_dependencies::found(stmt.objectType, stmt.object)
+                {
+                    Some(object) => pg_sys::get_object_namespace(&raw const object),
+                    None if stmt.relation.is_null() => return,
+                    None => pg_sys::get_rel_namespace(parse::look_up(stmt.relation)),
+                };
+                pg_sys::isTempOrTempToastNamespace(from)
+                    || pg_sys::isTempOrTempToastNamespace(pg_sys::LookupNamespaceNoError(
+                        stmt.newschema,
+                    ))
+            }
+        };
+    if moves {
+        let code = pgrx::PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED;
+        crate::report::error(code, "cannot move objects into or out of temporary schemas", "", "");
+    }
 }
 
 /// While this exists, schemas of ours are the session's temporary ones: that of what is created,

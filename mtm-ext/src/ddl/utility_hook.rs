@@ -60,11 +60,8 @@ unsafe fn without_events(
     pstmt: *const pg_sys::PlannedStmt,
     context: pg_sys::ProcessUtilityContext::Type,
 ) -> pg_sys::ProcessUtilityContext::Type {
-    // SAFETY: a utility statement; a setting of this process.
-    let (tag, fires_none) = unsafe {
-        let replica = pg_sys::SESSION_REPLICATION_ROLE_REPLICA as i32;
-        (tag((*pstmt).utilityStmt), pg_sys::SessionReplicationRole == replica)
-    };
+    // SAFETY: a utility statement.
+    let (tag, fires_none) = (unsafe { tag((*pstmt).utilityStmt) }, side_effects::is_replica());
     // These may only be statements by themselves.
     let alone = matches!(
         tag,
@@ -76,8 +73,7 @@ unsafe fn without_events(
             | NodeTag::T_VacuumStmt
     );
     // What every node executes by itself has its origin's role.
-    let is_whole = applying::execution() == applying::Execution::Whole
-        && super::temporary_in_scripts::has_scratch();
+    let is_whole = super::temporary_in_scripts::is_like_a_session();
     // SAFETY: a utility statement.
     if applying::running() && fires_none && !alone && !is_whole || unsafe { is_of_nodes(pstmt) } {
         pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND
@@ -139,6 +135,7 @@ unsafe extern "C-unwind" fn before(
         }
         two_phase_statements::check_name((*pstmt).utilityStmt);
         super::own_objects::check_statement((*pstmt).utilityStmt);
+        super::temporary_in_scripts::check_statement((*pstmt).utilityStmt);
         super::interpreters::check_statement((*pstmt).utilityStmt);
         super::deferred_triggers::check_statement((*pstmt).utilityStmt);
         super::maintenance::flush_for_vacuum((*pstmt).utilityStmt);

@@ -239,8 +239,8 @@ pub fn refuse_chosen() {
     }
 }
 
-/// A large object was made.
-pub fn made(object: Oid) {
+/// A large object was made, perhaps by a function that has other rights than its caller.
+pub fn made(object: Oid, has_own_rights: fn() -> bool) {
     if APPLIES.get() || !session::is_in_cluster() {
         return;
     }
@@ -257,7 +257,7 @@ pub fn made(object: Oid) {
         // The same query may make more.
         return choose_own_number();
     }
-    if is_watched() && !in_script && !crate::pg::sqlrun::is_superuser() {
+    if is_watched() && !in_script && !(crate::pg::sqlrun::is_superuser() && has_own_rights()) {
         refuse(object);
     }
     if writes_past_cluster::is_past() {

@@ -104,6 +104,7 @@ mod renames;
 mod renewal;
 mod repairs;
 mod replay;
+mod replica_role;
 mod returning;
 mod rewritten;
 mod rights;
@@ -269,6 +270,7 @@ const GROUPS: &[&[Check]] = &[
     namesakes::CHECKS,
     moved_fields::CHECKS,
     time_zones::CHECKS,
+    replica_role::CHECKS,
     dropped_meanwhile::CHECKS,
     first_effect::CHECKS,
     concurrent_definitions::CHECKS,

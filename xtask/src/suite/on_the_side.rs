@@ -60,7 +60,7 @@ pub(super) fn owner(a: &Arena, name: &str) -> Result<Session> {
 
 /// Gives a role a table `calls`, whose index executes what is inserted, and a function `on_three` that does the same for
 /// schema changes. Both do it on node 3 only.
-fn executes_on_three(a: &Arena, session: &Session, name: &str) -> Result<()> {
+pub(super) fn executes_on_three(a: &Arena, session: &Session, name: &str) -> Result<()> {
     let port = a.cluster.node(3)?.port;
     session.run(&format!(
         "CREATE FUNCTION executes(what text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN
@@ -805,6 +805,14 @@ fn no_large_object_is_made_aside(a: &Arena) -> Result<()> {
     session.run("CREATE TABLE t (id int PRIMARY KEY)")?;
     session.refused("ALTER TABLE t ADD b text DEFAULT on_three('SELECT lo_create(0)')")?;
     session.refused("INSERT INTO calls VALUES ('SELECT lo_create(0)')")?;
+    a.run(1, "CREATE FUNCTION ots_maker.uploads() RETURNS oid SECURITY DEFINER RETURN lo_from_bytea(0, 'x')")?;
+    for lent in [
+        "INSERT INTO calls VALUES ('SELECT ots_maker.uploads()')",
+        "ALTER TABLE t ADD b text DEFAULT on_three('SELECT ots_maker.uploads()')",
+    ] {
+        let refused = session.refused(lent)?;
+        ensure!(refused.state == "0A000", "{refused}");
+    }
     a.expect(
         "SELECT count(*) FROM pg_largeobject_metadata WHERE lomowner = 'ots_maker'::regrole",
         "0",

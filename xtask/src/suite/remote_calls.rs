@@ -18,6 +18,7 @@ checks!("remote_calls":
     no_null_becomes_a_text,
     their_tables_are_like_others,
     their_plans_serve_clients,
+    what_is_temporary_stays_so,
 );
 
 /// A session of a new role, in whose schema `f()` is a remote function with this body, and `notes` a table for all.
@@ -176,4 +177,25 @@ fn their_plans_serve_clients(a: &Arena) -> Result<()> {
     client.run("SELECT f()")?;
     client.run("BEGIN; SELECT locks()")?;
     a.expect("SELECT pg_try_advisory_xact_lock(4711)", "f")
+}
+
+/// The server knows its own temporary schemas by their names.
+fn what_is_temporary_stays_so(a: &Arena) -> Result<()> {
+    let tried = [
+        "CREATE TEMP TABLE m(); ALTER TABLE m SET SCHEMA rc_moves",
+        "CREATE DOMAIN pg_temp.m AS int; ALTER DOMAIN m SET SCHEMA rc_moves",
+        "CREATE FUNCTION pg_temp.m() RETURNS int RETURN 1; ALTER FUNCTION pg_temp.m() SET SCHEMA rc_moves",
+        "ALTER TABLE t SET SCHEMA pg_temp",
+"ALTER FUNCTION missing() SET SCHEMA rc_moves",
+    ]
+    .map(|what| format!("BEGIN {what}; RAISE 'done: {what}'; EXCEPTION WHEN feature_not_supported OR undefined_function THEN END"));
+    let session = caller(
+        a,
+        "rc_moves",
+        &format!("{}; ALTER TABLE t SET SCHEMA rc_target", tried.join("; ")),
+    )?;
+    a.run(1, "CREATE SCHEMA rc_target AUTHORIZATION rc_moves")?;
+    session.run("CREATE TABLE t(id int PRIMARY KEY)")?;
+    session.run("SELECT f()")?;
+    a.expect("SELECT count(*) FROM rc_target.t", "0")
 }

@@ -226,6 +226,9 @@ fn strange_rows_are_found_and_repaired(a: &Arena) -> Result<()> {
         ensure!(found.contains(expected), "{expected:?} is not in {found}");
     }
     repair(a, weird)?;
+    past(a, 1)?.run(&format!("UPDATE {weird} SET always = DEFAULT"))?;
+    past(a, 1)?.run(&format!("SELECT mtm.repair_rows('{weird}')"))?;
+    ensure!(findings(a, 1, weird)?.is_empty());
     past(a, 2)?.run("UPDATE chk_parts SET v = 'x' WHERE id IN (5, 150)")?;
     let found = findings(a, 3, "chk_parts")?;
     ensure!(

@@ -516,11 +516,25 @@ fn what_is_committed_meanwhile_stays(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    a.run(1, "CREATE TABLE mended_late(id int PRIMARY KEY, v int); INSERT INTO mended_late VALUES (1, 1)")?;
+    // A row with an identity is deleted and inserted.
+    for column in ["int DEFAULT 2", "int GENERATED ALWAYS AS IDENTITY (START 2)"] {
+        is_repaired_beside(a, column, "UPDATE mended_late SET id = 3, v = DEFAULT", "3")?;
+        is_repaired_beside(a, column, "DELETE FROM mended_late", "0")?;
+    }
+    is_repaired_beside(a, "int DEFAULT 2", "UPDATE mended_late SET v = 3", "1")
+}
+
+fn is_repaired_beside(a: &Arena, column: &str, change: &str, keys: &str) -> Result<()> {
+    a.run(
+        1,
+        &format!(
+            "CREATE TABLE mended_late(id int PRIMARY KEY, v {column}); INSERT INTO mended_late OVERRIDING SYSTEM VALUE VALUES (1, 1)"
+        ),
+    )?;
     let admin = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?.patience(PATIENCE);
-    admin.run("UPDATE mended_late SET v = 2")?;
+    admin.run("UPDATE mended_late SET v = DEFAULT")?;
     let client = a.on(2)?;
-    client.run("BEGIN; UPDATE mended_late SET v = 3")?;
+    client.run(&format!("BEGIN; {change}"))?;
     let waits =
         format!("SELECT {} = ANY (pg_blocking_pids({}))", client.backend()?, admin.backend()?);
     let (repaired, committed) = Arena::both(
@@ -530,7 +544,10 @@ fn what_is_committed_meanwhile_stays(a: &Arena) -> Result<()> {
             Ok(client.run("COMMIT").map(drop)?)
         },
     );
-    let same = a.expect("SELECT v FROM mended_late", "3");
+    let same = a.expect(
+        "SELECT coalesce(sum(id), 0), count(*) FILTER (WHERE v = 1) FROM mended_late",
+        &format!("{keys},0"),
+    );
     a.run(1, "DROP TABLE mended_late")?;
     repaired?;
     committed.and(same)

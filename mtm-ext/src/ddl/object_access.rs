@@ -184,7 +184,7 @@ fn others(access: pg_sys::ObjectAccessType::Type, class: pg_sys::Oid, object: pg
     if class == catalog::PAGES {
         match access {
             pg_sys::ObjectAccessType::OAT_POST_CREATE => {
-                large_objects::made(object, super::side_effects::has_own_rights)
+                large_objects::made(object, side_effects::has_own_rights)
             }
             pg_sys::ObjectAccessType::OAT_DROP => large_objects::dropped(object),
             _ => {}

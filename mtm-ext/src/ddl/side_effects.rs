@@ -8,6 +8,7 @@
 //! seen only when it is too late to leave it out is an error there, too, and so is a write of another role's SECURITY
 //! DEFINER function.
 
+use super::local_statements::{self, Reach};
 use super::watched::{self, are_watched, refuse};
 use super::{capture, classify};
 use crate::pg::parse::{elements, tag, written_relations};
@@ -67,15 +68,15 @@ unsafe fn written(desc: *const pg_sys::QueryDesc) -> Option<pg_sys::Oid> {
         // What a rule adds has the same text.
         let own = |repair: &watched::Repair| (*desc).sourceText == repair.text && (*plan).canSetTag;
         if let Some(repair) = watched::repair().filter(own) {
-            let is_of_rule = |table| (*plan).hasModifyingCTE && fires_rules(table);
-            return tables.find(|table| Some(*table) != repair.table || is_of_rule(*table));
+            return tables.find(|table| Some(*table) != repair.table);
         }
         // A rule's action is a query of its own, with its owner's rights. It names the table whose write is left out.
+        // A view has rules, too: without them a write would go through it, even into a catalog.
         let mut targets = relations.iter().map(|entry| &**entry).filter(|entry| {
             entry.rtekind == pg_sys::RTEKind::RTE_RELATION
                 && entry.rellockmode == pg_sys::RowExclusiveLock.cast_signed()
         });
-        if let Some(ruled) = targets.find(|entry| fires_rules(entry.relid)) {
+        if let Some(ruled) = targets.find(|entry| is_unlike_a_session() && has_rules(entry.relid)) {
             return Some(ruled.relid);
         }
         if watched::is_repairing() {
@@ -95,47 +96,45 @@ unsafe fn written(desc: *const pg_sys::QueryDesc) -> Option<pg_sys::Oid> {
 
 /// Whether a write to a table would get past triggers, foreign keys or rules, its own or perhaps those of a view. None
 /// fire where a peer's work is done, and on his own node only a superuser can have that. Nor can he set off a trigger
-/// that is for replicas.
+/// that is for replicas, or one whose own writes are left out.
 fn escapes_triggers(table: pg_sys::Oid, has_view: bool) -> bool {
-    let has_some = |table: pg_sys::Oid| {
-        // SAFETY: the table is open, and has so many triggers. TRUNCATE asks before it has its lock.
+    let differs = |trigger: &pg_sys::Trigger| match trigger.tgenabled as u8 {
+        pg_sys::TRIGGER_DISABLED => false,
+        pg_sys::TRIGGER_FIRES_ALWAYS => !watched::refuses(),
+        _ => true,
+    };
+    let has_triggers = |relation: &pg_sys::RelationData| {
+        // SAFETY: the table is open, and has so many triggers.
         unsafe {
-            let relation = pg_sys::table_open(table, pg_sys::AccessShareLock.cast_signed());
-            let heeds_role = |trigger: &pg_sys::Trigger| {
-                [pg_sys::TRIGGER_FIRES_ON_ORIGIN, pg_sys::TRIGGER_FIRES_ON_REPLICA]
-                    .contains(&(trigger.tgenabled as u8))
-            };
-            let has_some = !(*relation).rd_rules.is_null()
-                || (*relation).trigdesc.as_ref().is_some_and(|all| {
-                    core::slice::from_raw_parts(
-                        all.triggers,
-                        all.numtriggers.unsigned_abs() as usize,
-                    )
-                    .iter()
-                    .any(heeds_role)
-                });
-            pg_sys::table_close(relation, pg_sys::AccessShareLock.cast_signed());
-            has_some
+            relation.trigdesc.as_ref().is_some_and(|all| {
+                let number = all.numtriggers.unsigned_abs() as usize;
+                core::slice::from_raw_parts(all.triggers, number).iter().any(differs)
+            })
         }
     };
-    is_replica() && (has_view || super::family(table).into_iter().any(has_some))
+    let has_some = |table| has_rules(table) || is_so(table, has_triggers);
+    is_unlike_a_session() && (has_view || super::family(table).into_iter().any(has_some))
 }
 
-/// Whether a table has rules that fire although a peer's work is done.
-fn fires_rules(table: pg_sys::Oid) -> bool {
-    const REPLICA_OR_ALWAYS: &[u8] = b"RA";
-    // SAFETY: the query has locked the table; it is open, and has so many rules.
-    is_replica()
-        && unsafe {
-            let relation = pg_sys::table_open(table, pg_sys::AccessShareLock.cast_signed());
-            let fires = (*relation).rd_rules.as_ref().is_some_and(|all| {
-                let rules =
-                    core::slice::from_raw_parts(all.rules, all.numLocks.unsigned_abs() as usize);
-                rules.iter().any(|rule| REPLICA_OR_ALWAYS.contains(&((**rule).enabled as u8)))
-            });
-            pg_sys::table_close(relation, pg_sys::AccessShareLock.cast_signed());
-            fires
-        }
+fn has_rules(table: pg_sys::Oid) -> bool {
+    is_so(table, |relation| !relation.rd_rules.is_null())
+}
+
+fn is_so(table: pg_sys::Oid, holds: impl Fn(&pg_sys::RelationData) -> bool) -> bool {
+    // TRUNCATE asks before it has its own.
+    let lock = pg_sys::AccessShareLock.cast_signed();
+    // SAFETY: inside a transaction; the table is open meanwhile.
+    unsafe {
+        let relation = pg_sys::table_open(table, lock);
+        let is_so = holds(&*relation);
+        pg_sys::table_close(relation, lock);
+        is_so
+    }
+}
+
+/// Whether triggers and rules do something else than for a client: others fire, or what they write is left out.
+fn is_unlike_a_session() -> bool {
+    is_replica() || !watched::refuses()
 }
 
 /// What `session_replication_role` says.
@@ -163,16 +162,6 @@ pub(super) unsafe fn skips_statement(
     let idle = [NodeTag::T_CheckPointStmt, NodeTag::T_ClusterStmt];
     // SAFETY: the caller's promise.
     if in_function && idle.contains(&unsafe { tag((*pstmt).utilityStmt) }) {
-        return true;
-    }
-    // No event trigger would see these, and their workers write for all nodes.
-    // SAFETY: the caller's promise.
-    if in_function
-        && unsafe { classify::command_tag((*pstmt).utilityStmt) }.ends_with(" SUBSCRIPTION")
-    {
-        if !may_leave_out() {
-            refuse("a subscription");
-        }
         return true;
     }
     // Not even what is on this node alone: the owner has been lent rights on a schema.
@@ -212,9 +201,30 @@ pub(super) unsafe fn skips_statement(
         );
     }
     // SAFETY: the caller's promise.
-    let reindexes = in_function && unsafe { tag((*pstmt).utilityStmt) } == NodeTag::T_ReindexStmt;
-    // From version 17 on an event trigger may forbid that.
-    writes || reindexes && is_replica()
+    writes || in_function && !is_temporary && unsafe { skips_for_events((*pstmt).utilityStmt) }
+}
+
+/// The same of a statement that changes nothing of all nodes', and would meet other event triggers than a client's.
+///
+/// # Safety
+/// A utility statement that a function is about to run.
+unsafe fn skips_for_events(stmt: *mut pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise.
+    let command = unsafe { classify::command_tag(stmt) };
+    let defines = classify::scope(command) == classify::Scope::Everywhere;
+    let subscribes = command.ends_with(" SUBSCRIPTION");
+    if !(defines || subscribes || command == "REINDEX")
+        || !is_unlike_a_session()
+        || sqlrun::is_own()
+    {
+        return false;
+    }
+    // SAFETY: the caller's promise.
+    let writes = subscribes || defines && unsafe { local_statements::reach(stmt) } == Reach::Here;
+    if writes && !may_leave_out() {
+        refuse("objects of this node");
+    }
+    true
 }
 
 /// # Safety

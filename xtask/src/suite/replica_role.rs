@@ -4,12 +4,17 @@ use super::arena::Arena;
 use super::checks;
 use super::on_the_side::{executes_on_three, owner};
 use crate::server::DATABASE;
+use crate::wait::until;
 use anyhow::{Result, ensure};
+use std::time::Duration;
 
 checks!("replica_role":
     no_rule_acts_for_a_write_that_is_left_out,
     no_subscription_gets_past_event_triggers,
     no_temporary_table_gets_past_them,
+    no_idle_statement_sets_them_off,
+    no_view_leads_past_its_rule_into_a_catalog,
+    no_write_is_done_by_half,
 );
 
 fn no_rule_acts_for_a_write_that_is_left_out(a: &Arena) -> Result<()> {
@@ -62,4 +67,67 @@ fn no_temporary_table_gets_past_them(a: &Arena) -> Result<()> {
     )?;
     ensure!(refused.to_string().contains("cannot create temporary objects"), "{refused}");
     Ok(())
+}
+
+fn no_idle_statement_sets_them_off(a: &Arena) -> Result<()> {
+    let session = owner(a, "rr_idle")?;
+    executes_on_three(a, &session, "rr_idle")?;
+    a.run(
+        1,
+        "CREATE FUNCTION rr_fires() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'fired'; END $$;
+         CREATE EVENT TRIGGER rr_fires ON ddl_command_start WHEN TAG IN ('DROP TABLE') EXECUTE FUNCTION rr_fires();
+         ALTER EVENT TRIGGER rr_fires ENABLE REPLICA",
+    )?;
+    let inserted = session.run("INSERT INTO calls VALUES ('DROP TABLE IF EXISTS missing')");
+    a.run(1, "DROP FUNCTION rr_fires CASCADE")?;
+    Ok(inserted.map(drop)?)
+}
+
+fn no_view_leads_past_its_rule_into_a_catalog(a: &Arena) -> Result<()> {
+    let session = owner(a, "rr_views")?;
+    executes_on_three(a, &session, "rr_views")?;
+    a.run(
+        1,
+        "CREATE VIEW rr_me AS SELECT rolsuper FROM pg_authid WHERE rolname = 'rr_views';
+         CREATE RULE no AS ON UPDATE TO rr_me DO INSTEAD NOTHING; GRANT UPDATE ON rr_me TO rr_views",
+    )?;
+    session.run("INSERT INTO calls VALUES ('UPDATE public.rr_me SET rolsuper = true')")?;
+    let ordinary = a.expect("TABLE rr_me", "f");
+    a.run(1, "DROP VIEW rr_me; ALTER ROLE rr_views NOSUPERUSER")?;
+    ordinary
+}
+
+/// The half that is left out would have stopped the other. In autovacuum the usual triggers and rules fire.
+fn no_write_is_done_by_half(a: &Arena) -> Result<()> {
+    let session = owner(a, "rr_halves")?;
+    executes_on_three(a, &session, "rr_halves")?;
+    a.run(
+        1,
+        "CREATE TABLE rr_used AS SELECT 1 AS id; ALTER TABLE rr_used ADD PRIMARY KEY (id);
+         CREATE UNLOGGED TABLE rr_granted(id int); CREATE UNLOGGED TABLE rr_noted(id int);
+         CREATE RULE notes AS ON INSERT TO rr_used DO ALSO INSERT INTO rr_noted VALUES (new.id);
+         CREATE FUNCTION rr_once() RETURNS trigger LANGUAGE plpgsql
+           AS 'BEGIN INSERT INTO public.rr_used VALUES (NEW.id); RETURN NEW; END';
+         CREATE TRIGGER once BEFORE INSERT ON rr_granted FOR EACH ROW EXECUTE FUNCTION rr_once();
+         ALTER TABLE rr_granted ENABLE ALWAYS TRIGGER once; GRANT INSERT ON rr_used, rr_granted TO rr_halves",
+    )?;
+    session
+        .run("ALTER TABLE calls SET (autovacuum_enabled = on, autovacuum_analyze_threshold = 0)")?;
+    session.run("INSERT INTO calls VALUES ('INSERT INTO public.rr_granted VALUES (1); INSERT INTO public.rr_used VALUES (1)')")?;
+    // A worker reports its rows late, and a session when it ends.
+    super::no_more_rights::session_of(a, 3, "rr_halves")?
+        .run("INSERT INTO calls VALUES ('SELECT')")?;
+    let naptime = |to: &str| {
+        a.run(3, &format!("ALTER SYSTEM SET autovacuum_naptime = {to}"))?;
+        a.run(3, "SELECT pg_reload_conf()")
+    };
+    naptime("1")?;
+    let analyzed = "SELECT reltuples > 0 FROM pg_class WHERE oid = 'rr_halves.calls'::regclass";
+    let came = until("autovacuum comes by", Duration::from_secs(90), || {
+        Ok((a.ask(3, analyzed)? == "t").then_some(()))
+    });
+    naptime("DEFAULT")?;
+    a.run(1, "DROP OWNED BY rr_halves")?;
+    came?;
+    a.expect("SELECT (SELECT count(*) FROM rr_granted), count(*) FROM rr_noted", "0,0")
 }

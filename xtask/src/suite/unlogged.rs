@@ -23,6 +23,7 @@ checks!("unlogged":
     columns_changed_just_before,
     whatever_the_session_has_set,
     no_view_is_read_in_its_place,
+    nor_a_table_with_policies,
     rows_are_taken_as_they_are,
     shares_outlast_a_crash,
     new_constraints_hold_for_rows_of_all_nodes,
@@ -288,6 +289,29 @@ fn no_view_is_read_in_its_place(a: &Arena) -> Result<()> {
     a.run(1, "CREATE VIEW u_a.v AS SELECT ('read' || random())::int AS xmin, 0 AS ctid")?;
     let error = session.refused("COMMIT")?;
     a.run(1, "DROP SCHEMA u_a, u_b, u_c CASCADE")?;
+    ensure!(error.state == "40001", "{error}");
+    Ok(())
+}
+
+/// They would read past the policies that other owners have forced on themselves.
+fn nor_a_table_with_policies(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE ROLE u_gets; CREATE SCHEMA u_p; CREATE SCHEMA u_q; CREATE SCHEMA u_r; CREATE SCHEMA u_s;
+         GRANT ALL ON SCHEMA u_r TO PUBLIC; CREATE UNLOGGED TABLE u_q.v(i int)",
+    )?;
+    let session = a.on(1)?;
+    session.run(
+        "BEGIN; SET LOCAL search_path = u_p, u_q; ALTER TABLE v SET SCHEMA u_r;
+         SET LOCAL search_path = u_s, u_r; ALTER TABLE v OWNER TO u_gets; ALTER TABLE u_r.v SET LOGGED",
+    )?;
+    a.run(
+        1,
+        "CREATE TABLE u_s.v(i int); CREATE TABLE u_p.v AS SELECT 1 AS i; GRANT ALL ON u_p.v TO PUBLIC;
+         ALTER TABLE u_p.v ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON u_p.v USING (('read' || i)::bool)",
+    )?;
+    let error = session.refused("COMMIT")?;
+    a.run(1, "DROP SCHEMA u_p, u_q, u_r, u_s CASCADE")?;
     ensure!(error.state == "40001", "{error}");
     Ok(())
 }

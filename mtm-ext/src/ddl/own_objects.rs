@@ -15,9 +15,9 @@ pub(super) fn check(class: Oid, object: Oid) {
         pg_sys::TypeRelationId => (is_type_beside_ours, "a type into the schema"),
         _ => return,
     };
-    if !applying::replays()
-        && !rights::is_superuser(rights::User::current().role())
+    if !rights::is_superuser(rights::User::current().role())
         && is_attached(object)
+        && !is_from_before_update()
     {
         report::error(
             PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
@@ -26,6 +26,16 @@ pub(super) fn check(class: Oid, object: Oid) {
             "",
         );
     }
+}
+
+/// Whether this node repeats what release 1.5 may have let pass. The update, which comes later, sees to that.
+fn is_from_before_update() -> bool {
+    // SAFETY: look-ups inside a transaction. That table came with 1.6.
+    applying::replays()
+        && unsafe {
+            let ours = pg_sys::get_namespace_oid(c"mtm".as_ptr(), true);
+            pg_sys::get_relname_relid(c"recovered_progress".as_ptr(), ours) == pg_sys::InvalidOid
+        }
 }
 
 /// A query that writes is about to run.

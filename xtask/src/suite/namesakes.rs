@@ -2,13 +2,15 @@
 
 use super::arena::Arena;
 use super::checks;
-use super::failing::admin;
-use super::no_more_rights::session_of;
+use super::failing::{admin, all_are_online, said_since};
+use super::no_more_rights::{session_of, without_three};
 use super::on_the_side::owner;
 use super::refused_first::behind;
 use crate::cluster::Kind;
 use crate::server::DATABASE;
+use crate::wait::until;
 use anyhow::{Result, ensure};
+use std::time::Duration;
 
 checks!("namesakes":
     nobody_asks_under_a_name_that_is_not_committed,
@@ -17,6 +19,7 @@ checks!("namesakes":
     a_role_is_renamed_while_its_setting_is_read,
     a_view_has_the_name_of_a_catalog,
     another_database_has_tables_named_like_ours,
+    a_returning_node_finds_our_table_for_a_key,
 );
 
 fn nobody_asks_under_a_name_that_is_not_committed(a: &Arena) -> Result<()> {
@@ -103,4 +106,34 @@ fn another_database_has_tables_named_like_ours(a: &Arena) -> Result<()> {
          INSERT INTO mtm.full_identities VALUES (1); TRUNCATE mtm.full_identities; ROLLBACK",
     )?;
     Ok(())
+}
+
+/// What we delete there would set off his triggers, as a superuser.
+fn a_returning_node_finds_our_table_for_a_key(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    owner(a, "nm_refers")?.run(
+        "CREATE TABLE full_identities(relation oid PRIMARY KEY); CREATE TABLE t(r oid PRIMARY KEY)",
+    )?;
+    a.run(1, "GRANT REFERENCES ON mtm.full_identities TO nm_refers")?;
+    admin(a, 3)?.run("ALTER TABLE nm_refers.full_identities RENAME TO hidden")?;
+    let three = a.cluster.node(3)?;
+    let since = std::fs::metadata(&three.log)?.len();
+    without_three(
+        a,
+        "SET ROLE nm_refers; SET search_path = nm_refers, mtm;
+         ALTER TABLE t ADD FOREIGN KEY (r) REFERENCES full_identities ON DELETE CASCADE",
+    )?;
+    let refused = until("node 3 refuses the key", Duration::from_secs(30), || {
+        Ok((said_since(three, since, "must be superuser to put")? > 0).then_some(()))
+    });
+    admin(a, 3)?.run("ALTER TABLE nm_refers.hidden RENAME TO full_identities")?;
+    all_are_online(a)?;
+    a.expect(
+        "SELECT count(*) FROM pg_trigger WHERE tgrelid = 'mtm.full_identities'::regclass",
+        "0",
+    )?;
+    a.run(1, "DROP OWNED BY nm_refers")?;
+    refused
 }

@@ -113,10 +113,10 @@ pub fn called(function: Oid) {
     }
     if writes
         && writes_past_cluster::is_past()
-        // SAFETY: reads a variable of this process.
-        && unsafe { pg_sys::InSecurityRestrictedOperation() }
+        && (User::current().security_context() & pg_sys::SECURITY_RESTRICTED_OPERATION != 0
+            || !writes_past_cluster::may_write() && User::current().role() != rights::outer_role())
     {
-        // At the commit nobody knows any more that it was the function of a table's owner.
+        // At the commit nobody knows any more that the function ran as its owner, or as a table's.
         writes_past_cluster::writes();
     }
     let replicates = ddl::replicates();
@@ -257,7 +257,7 @@ pub fn made(object: Oid, has_own_rights: fn() -> bool) {
         // The same query may make more.
         return choose_own_number();
     }
-    if is_watched() && !in_script && !(crate::pg::sqlrun::is_superuser() && has_own_rights()) {
+    if is_watched() && !(crate::pg::sqlrun::is_superuser() && has_own_rights()) {
         refuse(object);
     }
     if writes_past_cluster::is_past() {

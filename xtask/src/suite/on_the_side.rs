@@ -21,6 +21,7 @@ checks!("on_the_side":
     no_caught_error_keeps_a_write,
     no_large_object_is_made_aside,
     no_large_object_is_left_open,
+    no_large_object_is_written_for_an_admin,
     no_sequence_is_set_aside,
     large_objects_of_autovacuum,
     large_objects_that_are_in_the_way,
@@ -854,4 +855,21 @@ fn no_sequence_is_set_aside(a: &Arena) -> Result<()> {
         ensure!(error.message.contains("position of a sequence"), "{what}: {error}");
     }
     a.expect("SELECT last_value >= 1000 FROM ots_mover.s", "f")
+}
+
+/// At the commit the superuser is the current user again.
+fn no_large_object_is_written_for_an_admin(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "ots_puts")?;
+    let object = session.one("SELECT lo_from_bytea(0, 'same')")?;
+    session.run(&format!(
+        "CREATE FUNCTION f() RETURNS void SECURITY DEFINER LANGUAGE sql AS $$ SELECT lo_put({object}, 0, 'else') $$"
+    ))?;
+    let refused = admin(a, 1)?.refused("SELECT ots_puts.f()");
+    a.run(1, "DROP OWNED BY ots_puts")?;
+    let refused = refused?;
+    ensure!(refused.state == "42501", "{refused}");
+    Ok(())
 }

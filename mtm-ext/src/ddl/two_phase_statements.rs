@@ -4,6 +4,7 @@ use crate::pg::callbacks::callbacks;
 use crate::pg::parse::tag;
 use crate::pg::spi::Spi;
 use crate::pg::{rights, sqlrun, xact};
+use crate::transaction::prepare_name;
 use mtm_core::Gid;
 use mtm_node::user::{Name, User};
 use mtm_paxos::commit::Decree;
@@ -59,9 +60,19 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, top_level: bool) ->
     let Some(name) = name else { return Course::Server };
     // SAFETY: as the server does before both statements.
     unsafe { pg_sys::PreventInTransactionBlock(top_level, what.as_ptr()) };
-    let Some((first, user)) = (callbacks().find_prepared)(&name, decree) else {
-        return Course::Server;
-    };
+    let find = || (callbacks().find_prepared)(&name, decree);
+    let found = find().or_else(|| {
+        // The server looks by the name, under which a worker may prepare at any time. But one that is there before and after
+        // the cluster has none is this node's own, and our lock keeps it there.
+        let own = number_of(&text).unwrap_or_else(|| raise_missing(&text));
+        let found = find();
+        if found.is_none() && number_of(&text) != Some(own) {
+            raise_missing(&text);
+        }
+        found
+    });
+    let Some((first, user)) = found else { return Course::Server };
+    prepare_name::unlock_end(&text);
     // In the server's words. It would look by the name, which may be a newer transaction's, and end that on this node alone.
     match may_end(&user) {
         Some(true) => {}
@@ -71,15 +82,7 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, top_level: bool) ->
             "",
             "Must be superuser or the user that prepared the transaction.",
         ),
-        None => crate::report::error(
-            PgSqlErrorCode::ERRCODE_UNDEFINED_OBJECT,
-            format!(
-                "prepared transaction with identifier \"{}\" does not exist",
-                text.to_string_lossy()
-            ),
-            "",
-            "",
-        ),
+        None => raise_missing(&text),
     }
     (callbacks().end_prepared)(first, &name, decree);
     Course::Done
@@ -91,13 +94,15 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, top_level: bool) ->
 /// # Safety
 /// `stmt` is a utility statement.
 pub(super) unsafe fn check_name(stmt: *const pg_sys::Node) {
-    // SAFETY: read as what its tag says; a PREPARE TRANSACTION has a name.
+    // SAFETY: read as what its tag says; only statements of two-phase commit have a name.
     unsafe {
         if tag(stmt) == NodeTag::T_TransactionStmt {
             let stmt = &*stmt.cast::<pg_sys::TransactionStmt>();
             if stmt.kind == pg_sys::TransactionStmtKind::TRANS_STMT_PREPARE {
                 refuse_reserved(CStr::from_ptr(stmt.gid));
-                crate::transaction::prepare_name::note(CStr::from_ptr(stmt.gid));
+                prepare_name::note(CStr::from_ptr(stmt.gid));
+            } else if !stmt.gid.is_null() {
+                prepare_name::lock_end(CStr::from_ptr(stmt.gid));
             }
         }
     }
@@ -137,4 +142,30 @@ fn may_end(user: &User) -> Option<bool> {
     sqlrun::with_snapshot(ask);
     let role = rights::User::current().role();
     Some(owner? == role || rights::is_superuser(role))
+}
+
+fn raise_missing(text: &CStr) -> ! {
+    crate::report::error(
+        PgSqlErrorCode::ERRCODE_UNDEFINED_OBJECT,
+        format!(
+            "prepared transaction with identifier \"{}\" does not exist",
+            text.to_string_lossy()
+        ),
+        "",
+        "",
+    )
+}
+
+/// The transaction that is prepared under this name, in any database.
+fn number_of(name: &CStr) -> Option<String> {
+    let mut number = None;
+    sqlrun::with_snapshot(|| {
+        let query = "SELECT pg_catalog.textin(pg_catalog.xidout(transaction)) FROM pg_catalog.pg_prepared_xact() \
+             WHERE gid = pg_catalog.convert_from($1, pg_catalog.getdatabaseencoding())";
+        number = Spi::connect(|client| {
+            let mut rows = client.select(query, Some(1), &[name.to_bytes().into()]).ok()?;
+            rows.next()?.get::<String>(1).ok()?
+        });
+    });
+    number
 }

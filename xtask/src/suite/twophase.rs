@@ -26,6 +26,7 @@ checks!("twophase":
     operators_of_users_decide_nothing,
     one_name_on_two_nodes_at_once,
     two_ends_at_once,
+    one_of_this_node_alone_is_ended_here,
     locks_of_session_and_transaction,
     members_come_back_meanwhile,
     origin_dies_and_others_end_it,
@@ -471,4 +472,20 @@ fn not_unknown_to_who_was_cut_off(a: &Arena) -> Result<()> {
         all_online(a)?;
     }
     settles(a, "SELECT count(*) FROM t_cut", "3")
+}
+
+/// The server is given the name only if it has such a transaction, and answers for other databases itself.
+fn one_of_this_node_alone_is_ended_here(a: &Arena) -> Result<()> {
+    let (server, session) = (a.cluster.node(1)?, a.on(1)?);
+    let (prepare, end) = ("BEGIN; PREPARE TRANSACTION 'tp_à_part'", "COMMIT PREPARED 'tp_à_part'");
+    super::failing::admin(a, 1)?.run(prepare)?;
+    session.run(end)?;
+    let missing = session.refused(end)?;
+    ensure!(missing.state == "42704", "{missing}");
+    let elsewhere = server.connect_as("postgres", "twophase")?;
+    elsewhere.run(prepare)?;
+    let refused = session.refused(end)?;
+    elsewhere.run(end)?;
+    ensure!(refused.state == "0A000", "{refused}");
+    Ok(())
 }

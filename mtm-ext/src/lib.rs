@@ -103,5 +103,6 @@ extern "C-unwind" fn _PG_init() {
     hook::init();
     worker::init();
     pg::control_file::init();
+    pg::name_givers::init();
     transaction::prepared_by_crash::init();
 }

@@ -297,7 +297,7 @@ pub fn fix_settings(names: &[&core::ffi::CStr]) -> Fixed {
     Fixed(names.iter().copied().filter_map(find_setting).map(fix).collect())
 }
 
-fn find_setting(name: &core::ffi::CStr) -> Option<*mut pg_sys::config_generic> {
+pub(super) fn find_setting(name: &core::ffi::CStr) -> Option<*mut pg_sys::config_generic> {
     // SAFETY: this process' own descriptions of settings, whose names are C strings.
     compat::settings()
         .into_iter()

@@ -23,6 +23,7 @@ pub mod inheritance;
 pub mod lock_queue;
 pub mod lockwait;
 pub mod memory;
+pub mod name_givers;
 pub mod next_hook;
 pub mod parse;
 pub mod pipe;

@@ -1,7 +1,7 @@
 //! Writes past the cluster, on one node only: what a session with `application_name = mtm_admin` writes stays on
 //! this node, and the nodes differ from then on. Reading so is everybody's right, writing is not.
 
-use crate::pg::{parse, rights, session, shmem, xact};
+use crate::pg::{name_givers, parse, rights, session, shmem, xact};
 use crate::report;
 use core::cell::Cell;
 use core::sync::atomic::Ordering;
@@ -47,7 +47,12 @@ fn without_right() -> Option<Oid> {
     // A repair lends a superuser's session to the owner.
     let is_lent = crate::ddl::watched::is_repairing() && session::login().superuser;
     let roles = [(!is_lent).then(rights::outer_role), current];
-    roles.into_iter().flatten().find(|role| !rights::is_superuser(*role) && !may_execute(*role))
+    let givers = if session::is_admin() { name_givers::all() } else { Vec::new() };
+    roles
+        .into_iter()
+        .flatten()
+        .chain(givers)
+        .find(|role| !rights::is_superuser(*role) && !may_execute(*role))
 }
 
 /// Whether [`writes`] lets it pass.

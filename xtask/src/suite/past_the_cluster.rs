@@ -18,6 +18,7 @@ checks!("past_the_cluster":
     no_owner_shuts_the_nodes_out,
     granted_and_logged,
     roles_of_other_databases,
+    no_function_chooses_the_name_for_its_caller,
 );
 
 /// A session of `role` on node 1, in that database.
@@ -262,4 +263,28 @@ fn no_owner_shuts_the_nodes_out(a: &Arena) -> Result<()> {
         owner.run("ALTER DATABASE mtm ALLOW_CONNECTIONS DEFAULT")?;
         a.can_write()
     }])
+}
+
+/// It writes while the session is a client's, and the commit finds a superuser's with the other name.
+fn no_function_chooses_the_name_for_its_caller(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    super::on_the_side::owner(a, "pc_names")?.run(
+        "CREATE TABLE t(id int PRIMARY KEY);
+         CREATE FUNCTION hides() RETURNS void SECURITY DEFINER SET application_name = x
+           LANGUAGE sql AS 'INSERT INTO pc_names.t VALUES (1)';
+         CREATE FUNCTION gives(bool) RETURNS text SECURITY DEFINER
+           RETURN set_config('application_name', 'mtm_admin', $1)",
+    )?;
+    let (later, write) = (a.on(1)?, "INSERT INTO pc_names.t VALUES (2)");
+    later.run("SELECT pc_names.gives(false)")?;
+    let errors = [
+        super::failing::admin(a, 1)?.run("SELECT pc_names.hides()"),
+        a.on(1)?.run(&format!("{write}; SELECT pc_names.gives(true)")),
+        later.run(write),
+    ];
+    a.run(1, "DROP OWNED BY pc_names")?;
+    ensure!(errors.iter().all(|one| one.as_ref().is_err_and(|e| e.state == "42501")), "{errors:?}");
+    Ok(())
 }

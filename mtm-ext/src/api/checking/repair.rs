@@ -121,15 +121,8 @@ impl Row<'_> {
         let names = differing.iter().map(|c| c.name.as_str()).collect::<Vec<_>>().join(", ");
         let problem = format!("differs on node {node} in {names}");
         if differing.iter().any(|column| column.always) {
-            let delete = format!("DELETE FROM ONLY {table} WHERE {name}");
-            let replace = match self.table.pins_versions {
-                // Not if a client has deleted the row meanwhile, or given it another key.
-                true => self
-                    .insert_by("SELECT ", " FROM gone")?
-                    .map(|insert| format!("WITH gone AS ({delete} RETURNING 1) {insert}")),
-                false => self.insert()?.map(|insert| format!("{delete}; {insert}")),
-            };
-            return Ok((problem, replace));
+            let replace = |insert| format!("DELETE FROM ONLY {table} WHERE {name}; {insert}");
+            return Ok((problem, self.insert()?.map(replace)));
         }
         let set = differing.iter().map(|column| match column.generated {
             true => literal(&format!("{} = DEFAULT", column.name)),
@@ -170,11 +163,6 @@ impl Row<'_> {
     }
 
     fn insert(&mut self) -> Result<Option<String>, Failure> {
-        self.insert_by("VALUES (", ")")
-    }
-
-    /// With these words around the values.
-    fn insert_by(&mut self, before: &str, after: &str) -> Result<Option<String>, Failure> {
         let given: Vec<&Column> = self.table.columns.iter().filter(|c| !c.generated).collect();
         if given.is_empty() {
             return Ok(Some(format!("INSERT INTO {} DEFAULT VALUES", self.table.name)));
@@ -182,9 +170,9 @@ impl Row<'_> {
         let names = given.iter().map(|c| c.name.as_str()).collect::<Vec<_>>().join(", ");
         let always = if given.iter().any(|c| c.always) { " OVERRIDING SYSTEM VALUE" } else { "" };
         let insert =
-            literal(&format!("INSERT INTO {} ({names}){always} {before}", self.table.name));
+            literal(&format!("INSERT INTO {} ({names}){always} VALUES (", self.table.name));
         let values = listed(given.into_iter().map(Column::literal), ", ");
-        self.statement(self.right, &format!("{insert} || {values} || {}", literal(after)))
+        self.statement(self.right, &format!("{insert} || {values} || ')'"))
     }
 
     /// Deletes so many of the rows that are like this one.

@@ -68,7 +68,7 @@ unsafe fn written(desc: *const pg_sys::QueryDesc) -> Option<pg_sys::Oid> {
         // What a rule adds has the same text.
         let own = |repair: &watched::Repair| (*desc).sourceText == repair.text && (*plan).canSetTag;
         if let Some(repair) = watched::repair().filter(own) {
-            return tables.find(|table| Some(*table) != repair.table);
+            return tables.find(|table| (*plan).hasModifyingCTE || Some(*table) != repair.table);
         }
         // A rule's action is a query of its own, with its owner's rights. It names the table whose write is left out.
         // A view has rules, too: without them a write would go through it, even into a catalog.

@@ -13,6 +13,10 @@ pub(crate) unsafe fn own_text(pstmt: *const pg_sys::PlannedStmt, query: *const c
     let all = unsafe { CStr::from_ptr(query) }.to_bytes();
     // SAFETY: the statement is valid during the hook.
     let (location, len) = unsafe { ((*pstmt).stmt_location, (*pstmt).stmt_len) };
+    part(all, location, len)
+}
+
+fn part(all: &[u8], location: i32, len: i32) -> Vec<u8> {
     let start = usize::try_from(location).unwrap_or(0).min(all.len());
     let rest = &all[start..];
     let text = match usize::try_from(len) {
@@ -20,6 +24,16 @@ pub(crate) unsafe fn own_text(pstmt: *const pg_sys::PlannedStmt, query: *const c
         _ => rest,
     };
     text.trim_ascii().to_vec()
+}
+
+/// The text of each statement. Inside a transaction.
+pub(crate) fn split(text: &CStr) -> Vec<CString> {
+    // SAFETY: the parser returns a list of RawStmt.
+    unsafe {
+        let all = elements::<pg_sys::RawStmt>(pg_sys::pg_parse_query(text.as_ptr())).into_iter();
+        all.map(|one| c_text(&part(text.to_bytes(), (*one).stmt_location, (*one).stmt_len)))
+            .collect()
+    }
 }
 
 /// Text for the server.

@@ -222,18 +222,34 @@ pub fn repair(owner: User, table: Option<Oid>, statements: &[u8]) {
             set(WORKERS, c"0", pg_sys::GucContext::PGC_USERSET);
             fix_settings(&[WORKERS])
         });
-        // SAFETY: inside a transaction, whose abort disconnects after an error. The server executes the text in place.
-        let execute = || unsafe {
-            pg_sys::SPI_connect();
-            if pg_sys::SPI_execute(text.as_ptr(), false, 0) < 0 {
-                pgrx::error!("a repair cannot begin or end transactions, nor copy rows");
-            }
-            pg_sys::SPI_finish();
-        };
         shared_caches::begin(Turn { owner: owner.role(), is_needy: false });
-        let repair = Repair { text: text.as_ptr(), table };
-        watched::repairing(repair, || rights::acting_as(owner, execute));
+        let steps = if table.is_some() { parse::split(&text) } else { vec![text] };
+        for step in steps {
+            let (repair, mut rows) = (Repair { text: step.as_ptr(), table }, 0);
+            // What a trigger sets must not change how the next text is read.
+            keeping_settings(|| {
+                watched::repairing(repair, || rows = rights::acting_as(owner, || execute(&step)))
+            });
+            // A row that is to be deleted and inserted must not come back if a client has deleted it meanwhile.
+            if rows == 0 {
+                break;
+            }
+        }
     });
+}
+
+/// Returns how many rows the last statement has changed.
+fn execute(text: &CStr) -> u64 {
+    // SAFETY: inside a transaction, whose abort disconnects after an error. The server executes the text in place.
+    unsafe {
+        pg_sys::SPI_connect();
+        if pg_sys::SPI_execute(text.as_ptr(), false, 0) < 0 {
+            pgrx::error!("a repair cannot begin or end transactions, nor copy rows");
+        }
+        let rows = pg_sys::SPI_processed;
+        pg_sys::SPI_finish();
+        rows
+    }
 }
 
 /// Runs `work` as the owner of a table, connected to the server's programming interface. The table is locked

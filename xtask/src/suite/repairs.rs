@@ -31,6 +31,7 @@ checks!("repairs":
     rows_are_mended_whatever_the_session_has_set,
     the_surplus_one_of_equal_intervals_goes,
     what_is_committed_meanwhile_stays,
+    rules_have_no_part_in_a_new_identity,
     relatives_of_other_owners,
     rows_of_a_partition_of_another_owner,
     no_schema_is_lent_to_his_functions,
@@ -551,6 +552,33 @@ fn is_repaired_beside(a: &Arena, column: &str, change: &str, keys: &str) -> Resu
     a.run(1, "DROP TABLE mended_late")?;
     repaired?;
     committed.and(same)
+}
+
+fn rules_have_no_part_in_a_new_identity(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let admin = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?.patience(PATIENCE);
+    for (does, left) in
+        [("INSTEAD UPDATE ruled SET id = 9 RETURNING ruled.*", "1,f"), ("ALSO SELECT 1", "1,t")]
+    {
+        a.run(
+            1,
+            &format!(
+                "CREATE TABLE ruled(id int PRIMARY KEY, v int GENERATED ALWAYS AS IDENTITY); INSERT INTO ruled VALUES (1);
+                 CREATE RULE r AS ON DELETE TO ruled DO {does}; ALTER TABLE ruled ENABLE ALWAYS RULE r"
+            ),
+        )?;
+        admin.run("UPDATE ruled SET v = DEFAULT")?;
+        let (repaired, rows) = (
+            admin.run("SELECT mtm.repair_rows('ruled')"),
+            a.ask(2, "SELECT id, v = 1 FROM ruled")?,
+        );
+        a.run(1, "DROP TABLE ruled")?;
+        repaired?;
+        ensure!(rows == left, "{does}: {rows}");
+    }
+    Ok(())
 }
 
 /// Neither owner alone may give what concerns both tables.

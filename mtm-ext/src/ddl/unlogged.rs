@@ -226,7 +226,8 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
     // schema's: so all rows are read as a sample, which the server takes of no view.
     let body = format!(
         "BEGIN LOCK TABLE ONLY {name} IN ACCESS EXCLUSIVE MODE; \
-         IF (SELECT relkind <> 'r' FROM pg_class WHERE oid = {}::regclass) THEN {refuse} END IF; \
+         IF (SELECT relkind <> 'r' OR pg_get_userbyid(relowner) <> current_user \
+           FROM pg_class WHERE oid = {}::regclass) THEN {refuse} END IF; \
          IF ({} TABLESAMPLE system (100)) <> (SELECT CASE my_node_id{cases} END FROM mtm.status() WHERE status = 'online') \
          THEN {refuse} END IF; END",
         quoted(name),

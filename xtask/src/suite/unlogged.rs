@@ -23,7 +23,7 @@ checks!("unlogged":
     columns_changed_just_before,
     whatever_the_session_has_set,
     no_view_is_read_in_its_place,
-    nor_a_table_with_policies,
+    nor_a_table_of_another_owner,
     rows_are_taken_as_they_are,
     shares_outlast_a_crash,
     new_constraints_hold_for_rows_of_all_nodes,
@@ -293,11 +293,24 @@ fn no_view_is_read_in_its_place(a: &Arena) -> Result<()> {
     Ok(())
 }
 
-/// They would read past the policies that other owners have forced on themselves.
-fn nor_a_table_with_policies(a: &Arena) -> Result<()> {
+/// Its policies and indexes would run as the first one's owner.
+fn nor_a_table_of_another_owner(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE ROLE u_gets")?;
+    is_not_read(
+        a,
+        "ALTER TABLE u_p.v ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON u_p.v USING (('read' || i)::bool)",
+    )?;
+    is_not_read(
+        a,
+        "CREATE FUNCTION u_p.f() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN ASSERT current_user <> 'u_gets'; RETURN 1; END $$;
+         CREATE INDEX ON u_p.v(i) WHERE i > u_p.f()",
+    )
+}
+
+fn is_not_read(a: &Arena, with: &str) -> Result<()> {
     a.run(
         1,
-        "CREATE ROLE u_gets; CREATE SCHEMA u_p; CREATE SCHEMA u_q; CREATE SCHEMA u_r; CREATE SCHEMA u_s;
+        "CREATE SCHEMA u_p; CREATE SCHEMA u_q; CREATE SCHEMA u_r; CREATE SCHEMA u_s;
          GRANT ALL ON SCHEMA u_r TO PUBLIC; CREATE UNLOGGED TABLE u_q.v(i int)",
     )?;
     let session = a.on(1)?;
@@ -307,9 +320,9 @@ fn nor_a_table_with_policies(a: &Arena) -> Result<()> {
     )?;
     a.run(
         1,
-        "CREATE TABLE u_s.v(i int); CREATE TABLE u_p.v AS SELECT 1 AS i; GRANT ALL ON u_p.v TO PUBLIC;
-         ALTER TABLE u_p.v ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON u_p.v USING (('read' || i)::bool)",
+        "CREATE TABLE u_s.v(i int); CREATE TABLE u_p.v AS SELECT 1 AS i; GRANT ALL ON u_p.v TO PUBLIC",
     )?;
+    a.run(1, with)?;
     let error = session.refused("COMMIT")?;
     a.run(1, "DROP SCHEMA u_p, u_q, u_r, u_s CASCADE")?;
     ensure!(error.state == "40001", "{error}");

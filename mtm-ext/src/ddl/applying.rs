@@ -86,7 +86,7 @@ pub(crate) fn replays() -> bool {
 }
 
 /// Says whether others have committed what this process executes next.
-pub(super) fn set_replays(replays: bool) {
+pub(crate) fn set_replays(replays: bool) {
     REPLAYS.set(replays);
 }
 

@@ -118,7 +118,7 @@ mod writes_in_rewrites;
 pub(crate) use add_column_default::set as set_missing_value;
 pub(crate) use apply::{apply, apply_plain, apply_promised, replay};
 pub(crate) use applying::running as applies_statement;
-pub(crate) use applying::{drops_owned, forget_statements, has_session, replays};
+pub(crate) use applying::{drops_owned, forget_statements, has_session, replays, set_replays};
 pub(crate) use changed_objects::announce as announce_changes;
 pub(crate) use context::{set_for, statement as in_context, within};
 pub(crate) use if_exists::makes_no_table;

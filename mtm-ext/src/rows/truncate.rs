@@ -94,7 +94,9 @@ unsafe fn referring(named: &[Relation]) -> Vec<Relation> {
             for table in more {
                 let rel = pg_sys::table_open(table, LOCK);
                 refuse_unknown(table, origin_says);
-                if !origin_says && !ddl::replays() {
+                // No session is to keep its node out with what is temporary.
+                let may_go = ddl::replays() && ddl::is_temporary(pg_sys::RelationRelationId, table);
+                if !origin_says && !may_go {
                     ddl::expect_truncated(table, (*named[0]).rd_id);
                 }
                 pg_sys::CheckTableNotInUse(rel, c"TRUNCATE".as_ptr());

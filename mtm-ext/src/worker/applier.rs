@@ -346,6 +346,8 @@ fn apply(
     commit_record::mark_origin(mtm_core::Lsn(0));
     crate::hook::commit::write_marker(gid);
     commit_record::mark_rows_of(origin);
+    // This process may have replayed others before, and rows can come before any statement.
+    ddl::set_replays(false);
     applier.begin();
     proxies::call_watch();
     let mut schema_changed = false;

@@ -111,6 +111,29 @@ fn a_subscription_fills_all_nodes(a: &Arena) -> Result<()> {
     ensure!(keeper.one("SELECT count(*) FROM m_kept")? == "1", "another node's table was emptied");
     admin(a, 2)?.run("DROP TABLE m_kept")?;
     arrives("it is empty everywhere", "0,0")?;
+    old.run("INSERT INTO m_moved VALUES (1)")?;
+    arrives("a row is everywhere", "1,0")?;
+    admin(a, 2)?.run(
+        "CREATE UNLOGGED TABLE m_kept (id int REFERENCES m_moved); INSERT INTO m_kept VALUES (1)",
+    )?;
+    let two = a.cluster.node(2)?;
+    let since = std::fs::metadata(&two.log)?.len();
+    two.stop()?;
+    // After a statement a worker knows that it replays.
+    until("the others go on", PATIENCE, || {
+        Ok(a.run(1, "COMMENT ON TABLE m_moved IS 'moved'").ok())
+    })?;
+    old.run("TRUNCATE m_moved")?;
+    comes_true(a, 1, "SELECT NOT EXISTS (TABLE m_moved)")?;
+    two.start()?;
+    let is_kept = until("node 2 has tried it", PATIENCE, || {
+        let is_kept = admin(a, 2)?.one("SELECT count(*) FROM m_kept")? == "1";
+        Ok((!is_kept || super::failing::said_since(two, since, "could not truncate")? > 0)
+            .then_some(is_kept))
+    })?;
+    admin(a, 2)?.run("DROP TABLE m_kept")?;
+    a.cluster.wait_online()?;
+    ensure!(is_kept, "a returning node's own table was emptied");
     a.run(1, "ALTER SUBSCRIPTION m_moved DISABLE")?;
     a.run(1, "ALTER SUBSCRIPTION m_moved SET (slot_name = NONE); DROP SUBSCRIPTION m_moved")?;
     until("the slot is free", PATIENCE, || {

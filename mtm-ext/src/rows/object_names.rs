@@ -168,7 +168,8 @@ impl Named {
         unsafe {
             let find =
                 |kind, name: &CStr| rights::acting_as(User::server(), || look_up(kind, name));
-            self.exchange(self.of, text, &find)
+            // The server's own objects come without their schema, and the path may be that of the table's functions.
+            crate::pg::sqlrun::with_own_names(|| self.exchange(self.of, text, &find))
         }
     }
 

@@ -19,6 +19,7 @@ checks!("namesakes":
     a_role_is_renamed_while_its_setting_is_read,
     a_view_has_the_name_of_a_catalog,
     another_database_has_tables_named_like_ours,
+    values_name_what_is_the_servers,
     a_returning_node_finds_our_table_for_a_key,
 );
 
@@ -136,4 +137,24 @@ fn a_returning_node_finds_our_table_for_a_key(a: &Arena) -> Result<()> {
     )?;
     a.run(1, "DROP OWNED BY nm_refers")?;
     refused
+}
+
+/// Such names travel without their schema, and a table with functions is written under the database's path.
+fn values_name_what_is_the_servers(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    owner(a, "nm_words")?.run(
+        "CREATE TEXT SEARCH CONFIGURATION english (COPY = simple);
+         CREATE TABLE t(id int PRIMARY KEY, c regconfig); CREATE INDEX ON t ((id + 1))",
+    )?;
+    // The second time its workers forget the path.
+    for (id, path) in [(1, "nm_words, pg_catalog"), (2, "public")] {
+        a.run(1, &format!("ALTER DATABASE {DATABASE} SET search_path = {path}"))?;
+        without_three(a, &format!("INSERT INTO nm_words.t VALUES ({id}, 'pg_catalog.english')"))?;
+        all_are_online(a)?;
+    }
+    let same = a.expect("SELECT c FROM nm_words.t", "english;english");
+    a.run(1, "DROP OWNED BY nm_words")?;
+    same
 }

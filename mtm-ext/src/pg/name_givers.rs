@@ -1,15 +1,17 @@
-//! Roles whose SECURITY DEFINER functions have named this session `mtm_admin`. What it writes under that name is their
-//! doing, too: its user may not know of it. That is never forgotten, since the server can bring a value back by itself.
+//! Roles whose functions have named this session `mtm_admin` while they ran as them. What it does under that name is their
+//! doing, too: its user may not know of it. That is never forgotten, since the server can bring a value back by itself;
+//! except that what a restricted function sets does not outlast its transaction.
 
 use super::session::ADMIN_NAME;
-use super::{bgworker, rights, xact};
+use super::{bgworker, compat, rights, xact};
 use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_char, c_void};
 use pgrx::pg_sys::{self, Oid};
 
 thread_local! {
     static PREVIOUS: Cell<pg_sys::GucStringAssignHook> = const { Cell::new(None) };
-    static GIVERS: RefCell<Vec<Oid>> = const { RefCell::new(Vec::new()) };
+    /// Each with the transaction for which he counts, if not for all.
+    static GIVERS: RefCell<Vec<(Oid, Option<u32>)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Installs the hook. Unlike one for checks, it hears of RESET and of the end of a function's SET clause.
@@ -21,17 +23,22 @@ pub fn init() {
 
 /// All of them.
 pub fn all() -> Vec<Oid> {
-    GIVERS.with_borrow(Clone::clone)
+    GIVERS.with_borrow_mut(|all| {
+        all.retain(|(_, only)| only.is_none_or(|one| one == transaction()));
+        all.iter().map(|(role, _)| *role).collect()
+    })
+}
+
+fn transaction() -> u32 {
+    // SAFETY: a variable of this process, which has run a function.
+    unsafe { compat::virtual_transaction(pg_sys::MyProc) }.1
 }
 
 /// A plain frame: such a hook cannot fail.
 unsafe extern "C-unwind" fn assign(name: *const c_char, extra: *mut c_void) {
     // SAFETY: the server's arguments; the setting still has its former value.
     unsafe {
-        if !name.is_null()
-            && CStr::from_ptr(name) == ADMIN_NAME
-            && !xact::is_application(ADMIN_NAME)
-        {
+        if !name.is_null() && CStr::from_ptr(name) == ADMIN_NAME {
             note(rights::User::current());
         }
         if let Some(previous) = PREVIOUS.get() {
@@ -40,14 +47,15 @@ unsafe extern "C-unwind" fn assign(name: *const c_char, extra: *mut c_void) {
     }
 }
 
-/// What a restricted function sets, the server takes back.
 fn note(user: rights::User) {
-    let flags = pg_sys::SECURITY_LOCAL_USERID_CHANGE | pg_sys::SECURITY_RESTRICTED_OPERATION;
-    GIVERS.with_borrow_mut(|all| {
-        if user.security_context() & flags == pg_sys::SECURITY_LOCAL_USERID_CHANGE
-            && !all.contains(&user.role())
-        {
-            all.push(user.role());
-        }
+    let has = |flag| user.security_context() & flag != 0;
+    let only = match has(pg_sys::SECURITY_RESTRICTED_OPERATION) {
+        true if !xact::is_application(ADMIN_NAME) => Some(transaction()),
+        false if has(pg_sys::SECURITY_LOCAL_USERID_CHANGE) => None,
+        _ => return,
+    };
+    GIVERS.with_borrow_mut(|all| match all.iter_mut().find(|(role, _)| *role == user.role()) {
+        Some((_, known)) => *known = known.and(only),
+        None => all.push((user.role(), only)),
     });
 }

@@ -63,7 +63,7 @@ pub fn may_write() -> bool {
 /// Whether this session has the name but not the right. Its locks and notifications must not stay on this node either:
 /// they may be those of another role's function. Sessions that nodes open for a user's statement have the right.
 pub fn only_looks() -> bool {
-    is_past() && !session::login().superuser && !may_write()
+    is_past() && (!session::login().superuser || !name_givers::all().is_empty()) && !may_write()
 }
 
 /// This transaction is about to lock rows or tables.

@@ -275,7 +275,17 @@ fn no_function_chooses_the_name_for_its_caller(a: &Arena) -> Result<()> {
          CREATE FUNCTION hides() RETURNS void SECURITY DEFINER SET application_name = x
            LANGUAGE sql AS 'INSERT INTO pc_names.t VALUES (1)';
          CREATE FUNCTION gives(bool) RETURNS text SECURITY DEFINER
-           RETURN set_config('application_name', 'mtm_admin', $1)",
+           RETURN set_config('application_name', 'mtm_admin', $1);
+         CREATE FUNCTION key(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_query() LIKE 'ANALYZE%' THEN
+             PERFORM set_config('application_name', 'mtm_admin', false); PERFORM pc_names.comments();
+           END IF; RETURN $1; END $$;
+         CREATE TABLE indexed AS SELECT 1 AS id; CREATE INDEX ON indexed(key(id))",
+    )?;
+    a.run(1, "CREATE FUNCTION pc_names.comments() RETURNS void SECURITY DEFINER LANGUAGE sql AS $$ COMMENT ON TABLE pc_names.t IS 'x' $$")?;
+    let (kept, analyzes) = (a.on(1)?, a.on(1)?);
+    kept.run(
+        "BEGIN; SET LOCAL application_name = mtm_admin; SELECT pc_names.gives(false); COMMIT",
     )?;
     let (later, write) = (a.on(1)?, "INSERT INTO pc_names.t VALUES (2)");
     later.run("SELECT pc_names.gives(false)")?;
@@ -283,8 +293,13 @@ fn no_function_chooses_the_name_for_its_caller(a: &Arena) -> Result<()> {
         super::failing::admin(a, 1)?.run("SELECT pc_names.hides()"),
         a.on(1)?.run(&format!("{write}; SELECT pc_names.gives(true)")),
         later.run(write),
+        later.run("NOTIFY pc_names"),
+        kept.run(write),
+        analyzes.run("ANALYZE pc_names.indexed"),
     ];
-    a.run(1, "DROP OWNED BY pc_names")?;
+    // What a restricted function has set is gone, and so is its mark.
+    analyzes.run("SET application_name = mtm_admin; DELETE FROM pc_names.t")?;
+    a.run(1, "DROP OWNED BY pc_names CASCADE")?;
     ensure!(errors.iter().all(|one| one.as_ref().is_err_and(|e| e.state == "42501")), "{errors:?}");
     Ok(())
 }

@@ -261,6 +261,7 @@ fn gives_up_indexes() -> bool {
 
 pub(super) fn apply_rows(applier: &mut Applier, gid: &Gid, task: &[u8]) -> Option<Work> {
     ddl::replay_begins(gid);
+    ddl::set_replays(true);
     commit_record::mark_origin(Lsn(0));
     crate::hook::commit::write_marker(gid);
     commit_record::mark_rows_of(gid.origin);

@@ -294,7 +294,7 @@ fn set_by(
 
 /// Whether a setting belongs to a library. The origin's session may not have loaded it, and then takes any
 /// value from anybody: the rights are checked where the library is.
-fn is_of_library(name: &[u8]) -> bool {
+pub(crate) fn is_of_library(name: &[u8]) -> bool {
     name.contains(&b'.')
 }
 

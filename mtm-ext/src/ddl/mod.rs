@@ -120,7 +120,7 @@ pub(crate) use apply::{apply, apply_plain, apply_promised, replay};
 pub(crate) use applying::running as applies_statement;
 pub(crate) use applying::{drops_owned, forget_statements, has_session, replays, set_replays};
 pub(crate) use changed_objects::announce as announce_changes;
-pub(crate) use context::{set_for, statement as in_context, within};
+pub(crate) use context::{is_of_library, set_for, statement as in_context, within};
 pub(crate) use if_exists::makes_no_table;
 pub(crate) use lent_schema::with_schema;
 pub(crate) use local_tables::{family, is_local, is_object_here, keep_object_here, make_local};

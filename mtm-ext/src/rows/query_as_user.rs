@@ -9,7 +9,7 @@
 //! set, and nothing can be left behind that would run later as somebody else.
 
 use super::query_as_owner;
-use crate::ddl::{set_for, within};
+use crate::ddl::{is_of_library, set_for, within};
 use crate::pg::parse::{c_text, elements, parse_one};
 use crate::report;
 use mtm_logrep::ddl::Statement;
@@ -211,11 +211,14 @@ fn run<R>(query: &Query, work: impl FnOnce() -> R) -> R {
 fn as_user<R>(query: &Statement, work: impl FnOnce() -> R) -> R {
     // A superuser's session would set everything: also what a user may not, who can give a value to a
     // setting that his own session does not know yet.
-    let identity = Statement { settings: Vec::new(), ..query.clone() };
+    // Those of libraries `within` sets with the lesser rights of caller and definer.
+    let (settings, others): (Vec<_>, Vec<_>) =
+        query.settings.iter().cloned().partition(|(name, _)| is_of_library(name));
+    let identity = Statement { settings, ..query.clone() };
     // Version 15 would let RESET make the transaction one that writes.
     let _fixed = crate::pg::bgworker::fix_settings(&[c"transaction_read_only"]);
     within(&identity, true, || {
-        for (name, value) in &query.settings {
+        for (name, value) in &others {
             // SAFETY: a variable of this process.
             set_for(unsafe { pg_sys::GetSessionUserId() }, name, value);
         }

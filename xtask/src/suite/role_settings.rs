@@ -15,6 +15,7 @@ checks!("role_settings":
     of_the_database_are_withdrawn,
     no_owner_hides_the_health,
     no_query_text_shows_them,
+    no_grant_of_a_definer_serves_a_query_for_all,
 );
 
 /// Has a function of this role called in each kind of process. It fails where a condition does not hold.
@@ -147,4 +148,20 @@ fn no_query_text_shows_them(a: &Arena) -> Result<()> {
     a.on(1)?
         .run("SET search_path = hidden; SELECT mtm.check_query('SELECT rs_curious.holds(1)')")?;
     Ok(())
+}
+
+/// The caller's session has not loaded the library, and takes any value.
+fn no_grant_of_a_definer_serves_a_query_for_all(a: &Arena) -> Result<()> {
+    owner(a, "rs_checks")?.run(
+        "CREATE FUNCTION is_unset() RETURNS bool LANGUAGE plpgsql AS
+           $$ BEGIN ASSERT current_setting('plpgsql.variable_conflict') = 'error'; RETURN true; END $$;
+         CREATE FUNCTION checks() RETURNS bool SECURITY DEFINER RETURN mtm.check_query('SELECT rs_checks.is_unset()');
+         GRANT USAGE ON SCHEMA rs_checks TO PUBLIC",
+    )?;
+    a.run(1, "GRANT SET ON PARAMETER plpgsql.variable_conflict TO rs_checks; GRANT EXECUTE ON FUNCTION mtm.check_query TO rs_checks")?;
+    let caller = owner(a, "rs_has_checked")?;
+    let checked =
+        caller.run("SET plpgsql.variable_conflict = use_column; SELECT rs_checks.checks()");
+    a.run(1, "DROP OWNED BY rs_checks")?;
+    Ok(checked.map(drop)?)
 }

@@ -86,7 +86,7 @@ extern "C-unwind" fn note(
             if replicates() {
                 crate::sequences::refuse_native_setval();
             } else if writes_past_cluster::is_past() {
-                super::watched::refuse_in_repair("the position of a sequence");
+                super::watched::check_setval();
                 writes_past_cluster::writes();
             } else {
                 super::watched::check_setval();

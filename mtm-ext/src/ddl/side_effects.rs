@@ -47,6 +47,10 @@ pub(super) fn has_own_rights() -> bool {
         // It acts as the table's owner without this mark, which SECURITY DEFINER sets.
         return User::current().security_context() & pg_sys::SECURITY_LOCAL_USERID_CHANGE == 0;
     }
+    if super::applying::running() && !xact::is_applying() {
+        // A session that builds an index for another node is told of no calls.
+        return false;
+    }
     // In a schema change there is neither: whose table it is, is not known.
     let callers = [rights::acting_for(), crate::rows::shared_caches::owner()];
     super::compiled_functions::definers().into_iter().all(|definer| {

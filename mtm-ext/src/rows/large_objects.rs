@@ -109,6 +109,9 @@ pub fn called(function: Oid) {
     if writes && is_watched() {
         // It may never come to a call: an expression is made ready for a table without rows, too.
         WATCHES.set(true);
+        if xact::is_autovacuum() {
+            BEFORE.set(BEFORE.get().or_else(|| Some(wal::inserted())));
+        }
         return functions_begin();
     }
     if writes
@@ -144,7 +147,7 @@ fn is_watched() -> bool {
 }
 
 /// Before such functions.
-pub(super) fn functions_begin() {
+pub(crate) fn functions_begin() {
     if WATCHES.get() && is_watched() {
         noted(|noted| {
             noted.unseen.get_or_insert_with(wal::inserted);
@@ -325,6 +328,10 @@ pub fn part_ended(rolled_back: bool) {
 
 /// At the end of a session's transaction: says what has become of the pages that it has written.
 pub fn announce() {
+    if let Some(before) = BEFORE.get().filter(|_| xact::is_autovacuum()) {
+        // Nobody says there when functions begin, and nothing else writes pages.
+        noted(|noted| noted.unseen = Some(before));
+    }
     check_functions();
     HAS_CHOSEN.set(NOTED.with_borrow(|noted| {
         noted.by == statement_hooks::transaction()

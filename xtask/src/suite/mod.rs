@@ -47,6 +47,7 @@ mod fresh_reads;
 mod grouped;
 mod health;
 mod identities;
+mod index_builds;
 mod integrity;
 pub(crate) mod joining;
 mod keyless;
@@ -270,6 +271,7 @@ const GROUPS: &[&[Check]] = &[
     namesakes::CHECKS,
     moved_fields::CHECKS,
     time_zones::CHECKS,
+    index_builds::CHECKS,
     replica_role::CHECKS,
     dropped_meanwhile::CHECKS,
     first_effect::CHECKS,

@@ -103,7 +103,7 @@ fn a_view_has_the_name_of_a_catalog(a: &Arena) -> Result<()> {
 fn another_database_has_tables_named_like_ours(a: &Arena) -> Result<()> {
     a.cluster.node(1)?.connect_as("postgres", "namesakes")?.run(
         "BEGIN; CREATE SCHEMA mtm AUTHORIZATION pg_monitor; SET LOCAL ROLE pg_monitor;
-         CREATE TABLE mtm.full_identities(id int PRIMARY KEY REFERENCES mtm.full_identities);
+         CREATE TABLE mtm.full_identities (id int PRIMARY KEY REFERENCES mtm.full_identities);
          INSERT INTO mtm.full_identities VALUES (1); TRUNCATE mtm.full_identities; ROLLBACK",
     )?;
     Ok(())

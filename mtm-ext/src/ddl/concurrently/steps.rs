@@ -184,6 +184,7 @@ fn fill(
 ) -> pg_sys::TransactionId {
     let with_settings = |body: &mut dyn FnMut()| match origin {
         Some((origin, roles)) => applying::as_schema_change(|| {
+            crate::rows::large_objects::functions_begin();
             context::within(&roles.put_into(origin), false, || {
                 // Not locked: who renames them would wait for the whole build.
                 roles.require(Some(Roles::current()));

@@ -249,8 +249,6 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
             (b"search_path".to_vec(), b"pg_catalog, pg_temp".to_vec()),
             // The planner would call functions of checks, and of other owners' partition keys.
             (b"constraint_exclusion".to_vec(), b"off".to_vec()),
-            // Nor may the policies of another owner's table run.
-            (b"row_security".to_vec(), b"off".to_vec()),
         ],
     }));
     emit(&Message::End);

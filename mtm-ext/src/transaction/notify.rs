@@ -42,7 +42,7 @@ pub unsafe fn skips(stmt: *const pg_sys::Node) -> bool {
             }
             _ => return false,
         }
-        if xact::is_applying() {
+        if is_silent() {
             return true;
         }
         let stmt = stmt.cast::<pg_sys::NotifyStmt>();
@@ -70,13 +70,21 @@ pub extern "C-unwind" fn ours() -> Oid {
 /// transactions are applied. There they say nothing, for the origin does.
 #[pgrx::pg_guard]
 pub extern "C-unwind" fn concerns() -> bool {
-    xact::is_applying() || session::replicates()
+    session::replicates() || is_silent()
+}
+
+/// Whether a function that runs now is one that this node calls by itself. Only its own listeners would hear it.
+fn is_silent() -> bool {
+    xact::is_applying()
+        || crate::ddl::applies_statement()
+        || session::is_in_cluster()
+            && (xact::is_autovacuum() || rights::acting_for().is_some() && session::is_admin())
 }
 
 /// What `pg_notify()` is directed to.
 #[pgrx::pg_extern(name = "notify")]
 fn mtm_notify(channel: Option<&[u8]>, payload: Option<&[u8]>) {
-    if xact::is_applying() {
+    if is_silent() {
         return;
     }
     rights::require_call(Oid::from(pg_sys::F_PG_NOTIFY));

@@ -21,6 +21,7 @@ checks!("notify":
     ended_where_some_were_missed,
     switched_off,
     refused_as_on_one_server,
+    no_peer_repeats_those_of_an_index_build,
 );
 
 /// Sessions that listen to a channel, one on each node.
@@ -349,4 +350,19 @@ fn refused_as_on_one_server(a: &Arena) -> Result<()> {
     a.run(1, &format!("NOTIFY n_refused, '{}'", &long[..7999]))?;
     a.run(1, "NOTIFY n_refused, 'end'")?;
     ears.expect(&[&long[..7999], "end"])
+}
+
+/// Each node calls the function, and only what it says on the statement's own counts.
+fn no_peer_repeats_those_of_an_index_build(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE n_built AS SELECT 1 AS id;
+         CREATE FUNCTION n_tells() RETURNS void LANGUAGE sql AS $$ NOTIFY n_built; SELECT pg_notify('n_built', 'peer') $$;
+         CREATE FUNCTION n_built(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           IF current_setting('application_name') = 'mtm_admin' THEN PERFORM public.n_tells(); END IF; RETURN $1; END $$",
+    )?;
+    let mut ears = Ears::open(a, "n_built")?;
+    a.run(1, "CREATE INDEX CONCURRENTLY ON n_built(n_built(id))")?;
+    a.run(1, "DROP TABLE n_built; NOTIFY n_built, 'end'")?;
+    ears.expect(&["end"])
 }

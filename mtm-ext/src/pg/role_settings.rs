@@ -154,7 +154,8 @@ pub fn follow_database() {
         // SAFETY: this process' own description of a setting, whose name is a C string.
         unsafe {
             let (name, source) = (CStr::from_ptr((*setting).name), (*setting).source);
-            let is_wanted = (*setting).context == GucContext::PGC_SUSET
+            let is_wanted = ((*setting).context == GucContext::PGC_SUSET
+                || super::placeholders::is_one(setting))
                 && source <= GucSource::PGC_S_DATABASE
                 && is_reserved(setting);
             if is_wanted

@@ -6,6 +6,7 @@ use super::failing::all_are_online;
 use super::no_more_rights::session_of;
 use super::on_the_side::owner;
 use crate::cluster::Kind;
+use crate::server::DATABASE;
 use anyhow::{Result, ensure};
 
 checks!("role_settings":
@@ -16,6 +17,7 @@ checks!("role_settings":
     no_owner_hides_the_health,
     no_query_text_shows_them,
     no_grant_of_a_definer_serves_a_query_for_all,
+    workers_forget_a_custom_one_of_the_database,
 );
 
 /// Has a function of this role called in each kind of process. It fails where a condition does not hold.
@@ -164,4 +166,21 @@ fn no_grant_of_a_definer_serves_a_query_for_all(a: &Arena) -> Result<()> {
         caller.run("SET plpgsql.variable_conflict = use_column; SELECT rs_checks.checks()");
     a.run(1, "DROP OWNED BY rs_checks")?;
     Ok(checked.map(drop)?)
+}
+
+fn workers_forget_a_custom_one_of_the_database(a: &Arena) -> Result<()> {
+    owner(a, "rs_keyed")?.run(
+        "CREATE FUNCTION f(i int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           ASSERT concat(current_setting('rs.key', true)) = '' OR i < 0; RETURN i; END $$;
+         CREATE TABLE t(i int PRIMARY KEY); CREATE INDEX ON t(f(i))",
+    )?;
+    a.run(1, &format!("ALTER DATABASE {DATABASE} SET rs.key = secret"))?;
+    // Its workers log in with it.
+    super::no_more_rights::without_three(a, "INSERT INTO rs_keyed.t VALUES (-1)")?;
+    a.cluster.wait_online()?;
+    a.run(1, "INSERT INTO rs_keyed.t VALUES (-2)")?;
+    a.run(1, &format!("ALTER DATABASE {DATABASE} RESET rs.key"))?;
+    let inserted = a.run(1, "INSERT INTO rs_keyed.t VALUES (1)");
+    a.run(1, "DROP OWNED BY rs_keyed")?;
+    inserted.map(drop)
 }

@@ -4,6 +4,7 @@ use super::arena::Arena;
 use super::checks;
 use super::on_the_side::{executes_on_three, owner};
 use crate::server::DATABASE;
+use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
@@ -15,6 +16,7 @@ checks!("replica_role":
     no_idle_statement_sets_them_off,
     no_view_leads_past_its_rule_into_a_catalog,
     no_write_is_done_by_half,
+    autovacuum_writes_in_other_databases,
 );
 
 fn no_rule_acts_for_a_write_that_is_left_out(a: &Arena) -> Result<()> {
@@ -117,17 +119,41 @@ fn no_write_is_done_by_half(a: &Arena) -> Result<()> {
     // A worker reports its rows late, and a session when it ends.
     super::no_more_rights::session_of(a, 3, "rr_halves")?
         .run("INSERT INTO calls VALUES ('SELECT')")?;
+    let came = is_analyzed(a, &a.on(3)?, "rr_halves.calls");
+    a.run(1, "DROP OWNED BY rr_halves")?;
+    came?;
+    a.expect("SELECT (SELECT count(*) FROM rr_granted), count(*) FROM rr_noted", "0,0")
+}
+
+fn autovacuum_writes_in_other_databases(a: &Arena) -> Result<()> {
+    let elsewhere = || anyhow::Ok(a.cluster.node(3)?.connect_as("postgres", "replica_role")?);
+    elsewhere()?.run(
+        "CREATE SCHEMA rr; CREATE TABLE rr.calls(id int); CREATE TABLE rr.t(id int) WITH (autovacuum_analyze_threshold = 0);
+         CREATE FUNCTION rr.notes() RETURNS void LANGUAGE sql AS 'INSERT INTO rr.calls VALUES (1)';
+         CREATE FUNCTION rr.f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN PERFORM rr.notes(); RETURN $1; END';
+         CREATE INDEX ON rr.t(rr.f(id)); INSERT INTO rr.t VALUES (1)",
+    )?;
+    let session = elsewhere()?;
+    let (came, calls) =
+        (is_analyzed(a, &session, "rr.t"), session.one("SELECT count(*) FROM rr.calls")?);
+    session.run("DROP SCHEMA rr CASCADE")?;
+    came?;
+    ensure!(calls != "1", "its write was left out");
+    Ok(())
+}
+
+/// Waits until autovacuum has committed statistics of a table that this session of node 3 sees.
+fn is_analyzed(a: &Arena, session: &Session, table: &str) -> Result<()> {
     let naptime = |to: &str| {
         a.run(3, &format!("ALTER SYSTEM SET autovacuum_naptime = {to}"))?;
         a.run(3, "SELECT pg_reload_conf()")
     };
     naptime("1")?;
-    let analyzed = "SELECT reltuples > 0 FROM pg_class WHERE oid = 'rr_halves.calls'::regclass";
+    let analyzed =
+        format!("SELECT EXISTS (SELECT FROM pg_statistic WHERE starelid = '{table}'::regclass)");
     let came = until("autovacuum comes by", Duration::from_secs(90), || {
-        Ok((a.ask(3, analyzed)? == "t").then_some(()))
+        Ok((session.one(&analyzed)? == "t").then_some(()))
     });
     naptime("DEFAULT")?;
-    a.run(1, "DROP OWNED BY rr_halves")?;
-    came?;
-    a.expect("SELECT (SELECT count(*) FROM rr_granted), count(*) FROM rr_noted", "0,0")
+    came
 }

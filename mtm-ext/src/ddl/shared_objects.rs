@@ -78,14 +78,10 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, query: *const c_cha
 
 /// An ERROR while `init_cluster` makes this server a node: it has compared the roles, and nothing travels yet.
 unsafe fn refuse_while_compared(stmt: *mut pg_sys::Node) {
-    // SAFETY: a utility statement.
-    let concerns_roles = || unsafe {
-        matches!(tag(stmt), NodeTag::T_DropOwnedStmt | NodeTag::T_ReassignOwnedStmt)
-            || is_global(stmt)
-    };
     if shmem::header().configured.load(Ordering::Acquire) == 0
         && !(session::login().superuser && session::is_admin())
-        && concerns_roles()
+        // SAFETY: a utility statement.
+        && unsafe { concerns_roles(stmt) }
         && !xact::pass_gate_of_roles()
     {
         report::error(
@@ -94,6 +90,18 @@ unsafe fn refuse_while_compared(stmt: *mut pg_sys::Node) {
             "mtm.init_cluster() is running.",
             "Try the transaction again when that has ended.",
         );
+    }
+}
+
+/// Whether a statement may change what all databases of a server share.
+///
+/// # Safety
+/// A utility statement.
+pub(super) unsafe fn concerns_roles(stmt: *mut pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe {
+        matches!(tag(stmt), NodeTag::T_DropOwnedStmt | NodeTag::T_ReassignOwnedStmt)
+            || is_global(stmt)
     }
 }
 

@@ -24,9 +24,6 @@ use std::ffi::c_char;
 /// A query that is about to run.
 #[pgrx::pg_guard]
 pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> bool {
-    if vacuums_elsewhere() {
-        return false;
-    }
     // SAFETY: the caller's promise.
     unsafe { crate::rows::found_functions::check_reads((*desc).plannedstmt) };
     // SAFETY: likewise.
@@ -36,11 +33,6 @@ pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> 
         }
         table => table.is_some(),
     }
-}
-
-/// Rows of other databases are this server's own. Statements are looked at there, too: roles are not.
-fn vacuums_elsewhere() -> bool {
-    xact::is_autovacuum() && !crate::pg::session::is_in_cluster()
 }
 
 /// Whether a write is left out, and no error. A function that has another role's rights may rely on it to fail, as for a

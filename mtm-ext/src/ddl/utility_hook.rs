@@ -140,7 +140,10 @@ unsafe extern "C-unwind" fn before(
         super::deferred_triggers::check_statement((*pstmt).utilityStmt);
         super::maintenance::flush_for_vacuum((*pstmt).utilityStmt);
     }
-    let skips = super::watched::are_watched() && {
+    let is_watched = super::watched::are_watched()
+        // SAFETY: the server's argument.
+        || super::watched::vacuums_elsewhere() && unsafe { shared_objects::concerns_roles((*pstmt).utilityStmt) };
+    let skips = is_watched && {
         // SAFETY: the server's arguments.
         unsafe { side_effects::skips_statement(pstmt, query, context) }
     };

@@ -2,11 +2,12 @@
 
 use super::applying::{self, Execution};
 use super::session;
-use crate::pg::{sqlrun, xact};
+use crate::pg::{shmem, sqlrun, xact};
 use crate::report;
 use crate::transaction::writes_past_cluster;
 use core::cell::Cell;
 use core::ffi::c_char;
+use core::sync::atomic::Ordering;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
 
@@ -17,10 +18,28 @@ pub(crate) fn are_watched() -> bool {
         _ if is_trigger_of_extension() => true,
         Execution::Whole => false,
         Execution::Nothing => {
-            (xact::is_applying() || xact::is_autovacuum() || repair().is_some())
+            (xact::is_applying()
+                || xact::is_autovacuum() && !vacuums_elsewhere()
+                || repair().is_some())
                 && !sqlrun::is_own()
         }
     }
+}
+
+/// Whether this is autovacuum in a node's other database, which shares nothing with other nodes but roles and their like.
+pub(super) fn vacuums_elsewhere() -> bool {
+    xact::is_autovacuum() && is_node() && !crate::pg::session::is_in_cluster()
+}
+
+/// An ERROR if autovacuum is about to change this on a server that is no node. It may be becoming one, and was compared.
+pub(crate) fn refuse_before_cluster(what: &str) {
+    if xact::is_autovacuum() && !is_node() {
+        refuse(what);
+    }
+}
+
+fn is_node() -> bool {
+    shmem::header().configured.load(Ordering::Acquire) != 0
 }
 
 /// Whether a write that is watched is an error, or is left out: what others have committed cannot be refused.
@@ -82,6 +101,7 @@ pub(crate) fn refuse_in_repair(what: &str) {
 
 /// A function calls `setval()`. That cannot be left out as rows are: it is the server's own function.
 pub(crate) fn check_setval() {
+    refuse_before_cluster("the position of a sequence");
     if refuses() || are_watched() && crate::pg::session::is_in_cluster() {
         refuse("the position of a sequence");
     }

@@ -100,10 +100,11 @@ pub fn called(function: Oid) {
         3457 | 764 | 767 => (true, true),
         955 | 3460 | 1004 | 3172 => (false, true),
         // lo_unlink
-        964 => return upserts::check(),
+        964 => (false, false),
         _ => return,
     };
-    if writes {
+    watched::refuse_before_cluster("large objects");
+    if writes || !makes {
         upserts::check();
     }
     if writes && is_watched() {

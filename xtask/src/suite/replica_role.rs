@@ -3,6 +3,7 @@
 use super::arena::Arena;
 use super::checks;
 use super::on_the_side::{executes_on_three, owner};
+use crate::cluster::Kind;
 use crate::server::DATABASE;
 use crate::session::Session;
 use crate::wait::until;
@@ -17,6 +18,7 @@ checks!("replica_role":
     no_view_leads_past_its_rule_into_a_catalog,
     no_write_is_done_by_half,
     autovacuum_writes_in_other_databases,
+    but_not_on_a_server_that_may_become_a_node,
 );
 
 fn no_rule_acts_for_a_write_that_is_left_out(a: &Arena) -> Result<()> {
@@ -119,7 +121,7 @@ fn no_write_is_done_by_half(a: &Arena) -> Result<()> {
     // A worker reports its rows late, and a session when it ends.
     super::no_more_rights::session_of(a, 3, "rr_halves")?
         .run("INSERT INTO calls VALUES ('SELECT')")?;
-    let came = is_analyzed(a, &a.on(3)?, "rr_halves.calls");
+    let came = is_analyzed(&a.on(3)?, "rr_halves.calls");
     a.run(1, "DROP OWNED BY rr_halves")?;
     came?;
     a.expect("SELECT (SELECT count(*) FROM rr_granted), count(*) FROM rr_noted", "0,0")
@@ -129,24 +131,50 @@ fn autovacuum_writes_in_other_databases(a: &Arena) -> Result<()> {
     let elsewhere = || anyhow::Ok(a.cluster.node(3)?.connect_as("postgres", "replica_role")?);
     elsewhere()?.run(
         "CREATE SCHEMA rr; CREATE TABLE rr.calls(id int); CREATE TABLE rr.t(id int) WITH (autovacuum_analyze_threshold = 0);
-         CREATE FUNCTION rr.notes() RETURNS void LANGUAGE sql AS 'INSERT INTO rr.calls VALUES (1)';
+         CREATE FUNCTION rr.notes() RETURNS void LANGUAGE sql AS 'TRUNCATE rr.calls; INSERT INTO rr.calls VALUES ((current_query() IS NULL)::int)';
          CREATE FUNCTION rr.f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN PERFORM rr.notes(); RETURN $1; END';
          CREATE INDEX ON rr.t(rr.f(id)); INSERT INTO rr.t VALUES (1)",
     )?;
     let session = elsewhere()?;
     let (came, calls) =
-        (is_analyzed(a, &session, "rr.t"), session.one("SELECT count(*) FROM rr.calls")?);
+        (is_analyzed(&session, "rr.t"), session.one("SELECT min(id) FROM rr.calls")?);
     session.run("DROP SCHEMA rr CASCADE")?;
     came?;
-    ensure!(calls != "1", "its write was left out");
+    ensure!(calls == "1", "a write was left out");
     Ok(())
 }
 
-/// Waits until autovacuum has committed statistics of a table that this session of node 3 sees.
-fn is_analyzed(a: &Arena, session: &Session, table: &str) -> Result<()> {
+/// Nothing keeps autovacuum waiting while servers are compared, or a copy joins.
+fn but_not_on_a_server_that_may_become_a_node(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let alone = a.cluster.beside("no-node", Kind::Multimaster, 1, &[])?;
+    alone.node(1)?.connect_as(DATABASE, "mtm_admin")?.run("SELECT mtm.unconfigure_node()")?;
+    alone.node(1)?.stop()?;
+    alone.node(1)?.start()?;
+    alone.session(1)?.run(
+        "CREATE TABLE calls(id int); CREATE SEQUENCE s; CREATE TABLE t(what text) WITH (autovacuum_analyze_threshold = 0);
+         CREATE FUNCTION does(text) RETURNS void LANGUAGE plpgsql
+           AS 'BEGIN IF current_query() IS NULL THEN EXECUTE $1; END IF; EXCEPTION WHEN feature_not_supported THEN END';
+         CREATE FUNCTION f(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN PERFORM public.does($1); RETURN $1; END';
+         CREATE INDEX ON t(f(what));
+         INSERT INTO t VALUES ('INSERT INTO public.calls VALUES (1)'), ('SELECT lo_create(0)'), ($$SELECT setval('public.s', 9)$$)",
+    )?;
+    let session = alone.session(1)?;
+    is_analyzed(&session, "t")?;
+    let written = "SELECT concat(EXISTS (TABLE calls), EXISTS (TABLE pg_largeobject_metadata), is_called) FROM s";
+    let written = session.one(written)?;
+    alone.destroy()?;
+    ensure!(written == "fff", "rows, a large object, the sequence: {written}");
+    Ok(())
+}
+
+/// Waits until autovacuum has committed statistics of a table that this session sees.
+fn is_analyzed(session: &Session, table: &str) -> Result<()> {
     let naptime = |to: &str| {
-        a.run(3, &format!("ALTER SYSTEM SET autovacuum_naptime = {to}"))?;
-        a.run(3, "SELECT pg_reload_conf()")
+        session.run(&format!("ALTER SYSTEM SET autovacuum_naptime = {to}"))?;
+        session.run("SELECT pg_reload_conf()")
     };
     naptime("1")?;
     let analyzed =

@@ -98,10 +98,16 @@ unsafe fn refuse_while_compared(stmt: *mut pg_sys::Node) {
 /// # Safety
 /// A utility statement.
 pub(super) unsafe fn concerns_roles(stmt: *mut pg_sys::Node) -> bool {
-    // SAFETY: the caller's promise.
+    // SAFETY: read as what its tag says; the parts of a schema are statements, of which a GRANT may be on anything.
     unsafe {
-        matches!(tag(stmt), NodeTag::T_DropOwnedStmt | NodeTag::T_ReassignOwnedStmt)
-            || is_global(stmt)
+        match tag(stmt) {
+            NodeTag::T_DropOwnedStmt | NodeTag::T_ReassignOwnedStmt => true,
+            NodeTag::T_CreateSchemaStmt => {
+                let parts = (*stmt.cast::<pg_sys::CreateSchemaStmt>()).schemaElts;
+                elements(parts).into_iter().any(|part| is_global(part))
+            }
+            _ => is_global(stmt),
+        }
     }
 }
 

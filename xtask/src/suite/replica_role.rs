@@ -129,19 +129,26 @@ fn no_write_is_done_by_half(a: &Arena) -> Result<()> {
 
 fn autovacuum_writes_in_other_databases(a: &Arena) -> Result<()> {
     let elsewhere = || anyhow::Ok(a.cluster.node(3)?.connect_as("postgres", "replica_role")?);
+    a.run(1, "CREATE ROLE rr_grantee")?;
+    elsewhere()?.run(&format!(
+        "CREATE FUNCTION rr_grants() RETURNS void LANGUAGE plpgsql AS 'BEGIN IF current_query() IS NULL THEN
+           GRANT CREATE ON DATABASE {DATABASE} TO rr_grantee;
+           CREATE SCHEMA rr_grants GRANT CREATE ON DATABASE {DATABASE} TO rr_grantee; END IF; END'"
+    ))?;
     elsewhere()?.run(
         "CREATE SCHEMA rr; CREATE TABLE rr.calls(id int); CREATE TABLE rr.t(id int) WITH (autovacuum_analyze_threshold = 0);
          CREATE FUNCTION rr.notes() RETURNS void LANGUAGE sql AS 'TRUNCATE rr.calls; INSERT INTO rr.calls VALUES ((current_query() IS NULL)::int)';
-         CREATE FUNCTION rr.f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN PERFORM rr.notes(); RETURN $1; END';
+         CREATE FUNCTION rr.f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN PERFORM rr.notes(), public.rr_grants(); RETURN $1; END';
          CREATE INDEX ON rr.t(rr.f(id)); INSERT INTO rr.t VALUES (1)",
     )?;
     let session = elsewhere()?;
     let (came, calls) =
         (is_analyzed(&session, "rr.t"), session.one("SELECT min(id) FROM rr.calls")?);
-    session.run("DROP SCHEMA rr CASCADE")?;
+    session.run("DROP SCHEMA rr CASCADE; DROP FUNCTION rr_grants")?;
     came?;
     ensure!(calls == "1", "a write was left out");
-    Ok(())
+    // Except what all nodes have.
+    a.expect("SELECT has_database_privilege('rr_grantee', current_database(), 'CREATE')", "f")
 }
 
 /// Nothing keeps autovacuum waiting while servers are compared, or a copy joins.

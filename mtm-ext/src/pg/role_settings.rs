@@ -115,7 +115,9 @@ unsafe fn is_reserved(setting: *const pg_sys::config_generic) -> bool {
     let (name, context) =
         unsafe { (CStr::from_ptr((*setting).name).to_bytes(), (*setting).context) };
     (context == GucContext::PGC_SUSET || context == GucContext::PGC_USERSET && name.contains(&b'.'))
-        && !OF_PROCESSES.iter().any(|start| name.starts_with(start.as_bytes()))
+        && !OF_PROCESSES.iter().any(|start| {
+            name.starts_with(start.as_bytes()) && start.contains('.') == name.contains(&b'.')
+        })
 }
 
 /// Before a process of the nodes acts for a user: takes back, for good, what is reserved and stored for its own role.

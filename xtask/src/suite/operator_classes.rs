@@ -16,6 +16,7 @@ checks!("operator_classes":
     one_that_fails_keeps_no_node_out,
     workers_call_no_cast,
     health_names_their_owners,
+    no_worker_keeps_the_cast_of_a_key,
 );
 
 /// A role whose function `cmp` orders `json`, after it has done `first`.
@@ -145,4 +146,36 @@ fn health_names_their_owners(a: &Arena) -> Result<()> {
         "{before}, then {after}"
     );
     Ok(())
+}
+
+/// The server keeps it for the life of a process, and workers outlive all sessions.
+fn no_worker_keeps_the_cast_of_a_key(a: &Arena) -> Result<()> {
+    let cast = |name| {
+        format!(
+            "CREATE FUNCTION oc_key.{name}(oc_key.e) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1::text; END';
+             CREATE CAST (oc_key.e AS int) WITH FUNCTION oc_key.{name} AS IMPLICIT"
+        )
+    };
+    a.run(
+        1,
+        &format!(
+            "CREATE SCHEMA oc_key; CREATE TYPE oc_key.e AS ENUM ('1', '2'); {}",
+            cast("former")
+        ),
+    )?;
+    a.run(1, "CREATE TABLE oc_key.p(k int PRIMARY KEY); CREATE TABLE oc_key.c(id int PRIMARY KEY, k oc_key.e REFERENCES oc_key.p, n int)")?;
+    a.run(1, "INSERT INTO oc_key.p VALUES (1); INSERT INTO oc_key.c VALUES (1, '1', 0)")?;
+    a.run(1, "UPDATE oc_key.c SET n = 1")?;
+    a.run(2, &format!("DROP FUNCTION oc_key.former CASCADE; {}", cast("present")))?;
+    a.run(1, "UPDATE oc_key.c SET n = 2")?;
+    // Peers still check the keys that are new.
+    let local = a.cluster.node(1)?.connect_as(crate::server::DATABASE, "mtm_admin")?;
+    local.run("INSERT INTO oc_key.p VALUES (2)")?;
+    let errors = [
+        "UPDATE oc_key.c SET k = '2'",
+        "INSERT INTO oc_key.c VALUES (2, '2'); UPDATE oc_key.c SET n = 3",
+    ]
+    .map(|change| a.on(1).and_then(|session| session.refused(change)));
+    a.run(1, "DROP SCHEMA oc_key CASCADE")?;
+    errors.into_iter().try_for_each(|error| error.map(drop))
 }

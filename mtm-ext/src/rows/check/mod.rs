@@ -11,6 +11,7 @@
 //! row that is gone at the end needs no parent.
 
 mod by_query;
+mod cast_keys;
 mod foreign_keys;
 mod parent;
 mod rules;
@@ -98,8 +99,15 @@ impl Pending {
                 let row = match rule.want {
                     Want::Unique => rule.is_in(recheck).then(|| (*new).tts_tid),
                     Want::Parent => {
-                        pg_sys::RI_FKey_fk_upd_check_required(trigger, open.rel, old, new)
-                            .then(|| (*new).tts_tid)
+                        let cast =
+                            rule.cast_key.get_or_init(|| cast_keys::columns(open.rel, rule.number));
+                        let is_needed = match cast {
+                            Some(columns) => cast_keys::need_check(columns, old, new),
+                            None => {
+                                pg_sys::RI_FKey_fk_upd_check_required(trigger, open.rel, old, new)
+                            }
+                        };
+                        is_needed.then(|| (*new).tts_tid)
                     }
                     Want::NoChild => {
                         pg_sys::RI_FKey_pk_upd_check_required(trigger, open.rel, old, new)

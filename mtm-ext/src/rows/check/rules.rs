@@ -1,5 +1,6 @@
 //! Which checks a table's rows need, read off its internal triggers.
 
+use core::cell::OnceCell;
 use pgrx::pg_sys::{self, Oid};
 
 use crate::pg::memory::memory_context;
@@ -16,6 +17,8 @@ pub(in crate::rows) struct Rule {
     pub(super) deferrable: bool,
     /// The result relation's own copy.
     pub(super) trigger: *mut pg_sys::Trigger,
+    /// What [`super::cast_keys::columns`] says, once a row is updated.
+    pub(super) cast_key: OnceCell<Option<Vec<i16>>>,
 }
 
 impl Rule {
@@ -71,6 +74,7 @@ unsafe fn rule(trigger: *mut pg_sys::Trigger) -> Option<Rule> {
         on_delete,
         deferrable: t.tgdeferrable,
         trigger,
+        cast_key: OnceCell::new(),
     })
 }
 

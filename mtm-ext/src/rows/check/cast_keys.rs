@@ -1,0 +1,59 @@
+//! Foreign keys whose columns may reach the parent's types by a user's cast.
+//!
+//! To see whether an UPDATE has changed such a key, the server calls the cast, and keeps its function for the life of the
+//! process. A worker would go on calling one that is no cast any more, or is gone. So their bytes are compared.
+
+use crate::pg::compat;
+use crate::rows::types;
+use pgrx::pg_sys::{self, Oid, TupleTableSlot};
+
+/// The child's columns of a foreign key, if it is such a one.
+///
+/// # Safety
+/// Inside a transaction; the child is open.
+pub(super) unsafe fn columns(child: pg_sys::Relation, constraint: Oid) -> Option<Vec<i16>> {
+    let is_users = |of: Oid| of.to_u32() >= pg_sys::FirstNormalObjectId;
+    // SAFETY: the caller's promise; cache look-ups.
+    unsafe {
+        if !types::attributes((*child).rd_att).iter().any(|column| is_users(column.atttypid)) {
+            return None;
+        }
+        let key = compat::foreign_key(constraint)?;
+        let base = |table, column: &i16| pg_sys::getBaseType(pg_sys::get_atttype(table, *column));
+        let is_cast = key.child_columns.iter().zip(&key.parent_columns).any(|(own, parents)| {
+            let own = base(key.child, own);
+            is_users(own) && own != base(key.parent, parents)
+        });
+        is_cast.then(|| key.child_columns.to_vec())
+    }
+}
+
+/// Whether the new version of a row needs a check: also if that of the old one is still to come, and will not find it.
+///
+/// # Safety
+/// Both are stored rows of a table that has these columns.
+pub(super) unsafe fn need_check(
+    columns: &[i16],
+    old: *mut TupleTableSlot,
+    new: *mut TupleTableSlot,
+) -> bool {
+    // SAFETY: the caller's promise; all values are fetched first, and a stored row is not copied.
+    unsafe {
+        let row = pg_sys::ExecFetchSlotHeapTuple(old, false, core::ptr::null_mut());
+        if pg_sys::TransactionIdIsCurrentTransactionId((*(*row).t_data).t_choice.t_heap.t_xmin) {
+            return true;
+        }
+        pg_sys::slot_getallattrs(old);
+        pg_sys::slot_getallattrs(new);
+        let attributes = types::attributes((*old).tts_tupleDescriptor);
+        columns.iter().map(|number| usize::from(number.unsigned_abs()) - 1).any(|at| {
+            match [old, new].map(|slot| *(*slot).tts_isnull.add(at)) {
+                [false, false] => !types::are_identical(
+                    &attributes[at],
+                    [old, new].map(|slot| *(*slot).tts_values.add(at)),
+                ),
+                [was_null, is_null] => was_null != is_null,
+            }
+        })
+    }
+}

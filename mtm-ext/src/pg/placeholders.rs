@@ -39,7 +39,7 @@ fn flags(name: &CStr) -> i32 {
     unsafe { pg_sys::GetConfigOptionFlags(name.as_ptr(), true) }
 }
 
-fn exists(name: &CStr) -> bool {
+pub(super) fn exists(name: &CStr) -> bool {
     flags(name) != 0 || {
         // SAFETY: a look-up by a C string; NULL or a copy. Everybody may read a setting without flags.
         !unsafe { pg_sys::GetConfigOptionByName(name.as_ptr(), core::ptr::null_mut(), true) }

@@ -152,14 +152,18 @@ pub fn follow_database() {
     if FOLLOWED.with_borrow(|before| before.as_ref() == Some(&now)) {
         return;
     }
+    for entry in now.iter().flatten() {
+        // A placeholder that is new to this process gets its value below.
+        let name = c_text(entry.split(|sign| *sign == b'=').next().unwrap_or_default());
+        if name.as_bytes().contains(&b'.') && !super::placeholders::exists(&name) {
+            set_default(&name, None, GucSource::PGC_S_DEFAULT);
+        }
+    }
     for setting in compat::settings() {
         // SAFETY: this process' own description of a setting, whose name is a C string.
         unsafe {
             let (name, source) = (CStr::from_ptr((*setting).name), (*setting).source);
-            let is_wanted = ((*setting).context == GucContext::PGC_SUSET
-                || super::placeholders::is_one(setting))
-                && source <= GucSource::PGC_S_DATABASE
-                && is_reserved(setting);
+            let is_wanted = source <= GucSource::PGC_S_DATABASE && is_reserved(setting);
             if is_wanted
                 && (source >= GucSource::PGC_S_GLOBAL
                     || stored(pg_sys::InvalidOid, name.to_bytes()).is_some())

@@ -73,15 +73,14 @@ fn of_superusers_are_not_lent(a: &Arena) -> Result<()> {
         a.run(1, &each).map(drop)
     };
     a.run(1, "ALTER DATABASE mtm SET temp_file_limit = '1GB'")?;
-    for setting in ["lo_compat_privileges = on", "temp_file_limit = -1", "session_rs.key = secret"]
-    {
+    for setting in ["lo_compat_privileges = on", "temp_file_limit = -1", "rs.key = secret"] {
         for_superusers(&format!("SET {setting}"))?;
     }
     restart_three(a)?;
     let condition = "current_setting('lo_compat_privileges') = 'off' AND current_setting('temp_file_limit') = '1GB'
-        AND current_setting('session_rs.key', true) IS DISTINCT FROM 'secret'";
+        AND current_setting('rs.key', true) IS DISTINCT FROM 'secret'";
     holds_everywhere(a, "rs_plain", condition, true)?;
-    for setting in ["lo_compat_privileges", "temp_file_limit", "session_rs.key"] {
+    for setting in ["lo_compat_privileges", "temp_file_limit", "rs.key"] {
         for_superusers(&format!("RESET {setting}"))?;
     }
     a.run(1, "ALTER DATABASE mtm RESET temp_file_limit").map(drop)
@@ -172,16 +171,23 @@ fn no_grant_of_a_definer_serves_a_query_for_all(a: &Arena) -> Result<()> {
 fn workers_forget_a_custom_one_of_the_database(a: &Arena) -> Result<()> {
     owner(a, "rs_keyed")?.run(
         "CREATE FUNCTION f(i int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
-           ASSERT concat(current_setting('session_rs.key', true)) = '' OR i < 0; RETURN i; END $$;
+           ASSERT concat(current_setting('session_rs.key', true)) = '' AND current_setting('plpgsql.extra_warnings') = 'none' OR i < 0;
+           ASSERT current_setting('auto_explain.log_timing', true) = 'off' OR i < 2; RETURN i; END $$;
          CREATE TABLE t(i int PRIMARY KEY); CREATE INDEX ON t(f(i))",
     )?;
-    a.run(1, &format!("ALTER DATABASE {DATABASE} SET session_rs.key = secret"))?;
+    a.run(1, &format!("ALTER DATABASE {DATABASE} SET session_rs.key = secret; ALTER DATABASE {DATABASE} SET plpgsql.extra_warnings = too_many_rows"))?;
     // Its workers log in with it.
     super::no_more_rights::without_three(a, "INSERT INTO rs_keyed.t VALUES (-1)")?;
     a.cluster.wait_online()?;
     a.run(1, "INSERT INTO rs_keyed.t VALUES (-2)")?;
-    a.run(1, &format!("ALTER DATABASE {DATABASE} RESET session_rs.key"))?;
+    a.run(1, &format!("ALTER DATABASE {DATABASE} RESET session_rs.key; ALTER DATABASE {DATABASE} RESET plpgsql.extra_warnings"))?;
     let inserted = a.run(1, "INSERT INTO rs_keyed.t VALUES (1)");
-    a.run(1, "DROP OWNED BY rs_keyed")?;
-    inserted.map(drop)
+    // The workers for node 1 have never heard of this name.
+    a.run(2, &format!("ALTER DATABASE {DATABASE} SET auto_explain.log_timing = off"))?;
+    let later = a.run(1, "INSERT INTO rs_keyed.t VALUES (2)");
+    a.run(
+        1,
+        &format!("ALTER DATABASE {DATABASE} RESET auto_explain.log_timing; DROP OWNED BY rs_keyed"),
+    )?;
+    inserted.and(later).map(drop)
 }

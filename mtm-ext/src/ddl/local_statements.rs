@@ -63,6 +63,20 @@ pub(super) unsafe fn reach(stmt: *mut pg_sys::Node) -> Reach {
                 is_here((*s).objectType, (*s).object)
             }
             NodeTag::T_GrantStmt => return granted(stmt.cast()),
+            NodeTag::T_CreateSchemaStmt => {
+                let parts = elements((*stmt.cast::<pg_sys::CreateSchemaStmt>()).schemaElts);
+                if crate::pg::session::replicates()
+                    && parts.into_iter().any(|part| reach(part) != Reach::Everywhere)
+                {
+                    crate::report::error(
+                        pgrx::PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+                        "cannot grant on an object of one node within CREATE SCHEMA",
+                        "",
+                        "Give the GRANT as a statement of its own.",
+                    );
+                }
+                false
+            }
             _ => false,
         }
     };

@@ -21,6 +21,7 @@ checks!("namesakes":
     another_database_has_tables_named_like_ours,
     values_name_what_is_the_servers,
     a_returning_node_finds_our_table_for_a_key,
+    no_grant_within_a_schema_goes_to_other_databases,
 );
 
 fn nobody_asks_under_a_name_that_is_not_committed(a: &Arena) -> Result<()> {
@@ -157,4 +158,16 @@ fn values_name_what_is_the_servers(a: &Arena) -> Result<()> {
     let same = a.expect("SELECT c FROM nm_words.t", "english;english");
     a.run(1, "DROP OWNED BY nm_words")?;
     same
+}
+
+/// Each node has its own database of that name, or none.
+fn no_grant_within_a_schema_goes_to_other_databases(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let refused = a
+        .on(1)?
+        .refused("CREATE SCHEMA nm_grants GRANT CONNECT ON DATABASE postgres TO pg_monitor")?;
+    ensure!(refused.state == "0A000", "{refused}");
+    Ok(())
 }

@@ -150,10 +150,15 @@ fn health_names_their_owners(a: &Arena) -> Result<()> {
 
 /// The server keeps it for the life of a process, and workers outlive all sessions.
 fn no_worker_keeps_the_cast_of_a_key(a: &Arena) -> Result<()> {
+    is_not_kept(a, "oc_key.e")?;
+    is_not_kept(a, "text")
+}
+
+fn is_not_kept(a: &Arena, from: &str) -> Result<()> {
     let cast = |name| {
         format!(
-            "CREATE FUNCTION oc_key.{name}(oc_key.e) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1::text; END';
-             CREATE CAST (oc_key.e AS int) WITH FUNCTION oc_key.{name} AS IMPLICIT"
+            "CREATE FUNCTION oc_key.{name}({from}) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN int4in(textout($1::text)); END';
+             CREATE CAST ({from} AS int) WITH FUNCTION oc_key.{name} AS IMPLICIT"
         )
     };
     a.run(
@@ -163,7 +168,7 @@ fn no_worker_keeps_the_cast_of_a_key(a: &Arena) -> Result<()> {
             cast("former")
         ),
     )?;
-    a.run(1, "CREATE TABLE oc_key.p(k int PRIMARY KEY); CREATE TABLE oc_key.c(id int PRIMARY KEY, k oc_key.e REFERENCES oc_key.p, n int)")?;
+    a.run(1, &format!("CREATE TABLE oc_key.p(k int PRIMARY KEY); CREATE TABLE oc_key.c(id int PRIMARY KEY, k {from} REFERENCES oc_key.p, n int)"))?;
     a.run(1, "INSERT INTO oc_key.p VALUES (1); INSERT INTO oc_key.c VALUES (1, '1', 0)")?;
     a.run(1, "UPDATE oc_key.c SET n = 1")?;
     a.run(2, &format!("DROP FUNCTION oc_key.former CASCADE; {}", cast("present")))?;

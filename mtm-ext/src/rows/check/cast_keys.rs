@@ -1,4 +1,4 @@
-//! Foreign keys whose columns may reach the parent's types by a user's cast.
+//! Foreign keys whose columns may reach the parent's types by a cast.
 //!
 //! To see whether an UPDATE has changed such a key, the server calls the cast, and keeps its function for the life of the
 //! process. A worker would go on calling one that is no cast any more, or is gone. So their bytes are compared.
@@ -11,19 +11,13 @@ use pgrx::pg_sys::{self, Oid, TupleTableSlot};
 ///
 /// # Safety
 /// Inside a transaction; the child is open.
-pub(super) unsafe fn columns(child: pg_sys::Relation, constraint: Oid) -> Option<Vec<i16>> {
-    let is_users = |of: Oid| of.to_u32() >= pg_sys::FirstNormalObjectId;
+pub(super) unsafe fn columns(constraint: Oid) -> Option<Vec<i16>> {
     // SAFETY: the caller's promise; cache look-ups.
     unsafe {
-        if !types::attributes((*child).rd_att).iter().any(|column| is_users(column.atttypid)) {
-            return None;
-        }
         let key = compat::foreign_key(constraint)?;
         let base = |table, column: &i16| pg_sys::getBaseType(pg_sys::get_atttype(table, *column));
-        let is_cast = key.child_columns.iter().zip(&key.parent_columns).any(|(own, parents)| {
-            let own = base(key.child, own);
-            is_users(own) && own != base(key.parent, parents)
-        });
+        let mut pairs = key.child_columns.iter().zip(&key.parent_columns);
+        let is_cast = pairs.any(|(own, parents)| base(key.child, own) != base(key.parent, parents));
         is_cast.then(|| key.child_columns.to_vec())
     }
 }

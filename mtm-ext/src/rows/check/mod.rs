@@ -99,8 +99,7 @@ impl Pending {
                 let row = match rule.want {
                     Want::Unique => rule.is_in(recheck).then(|| (*new).tts_tid),
                     Want::Parent => {
-                        let cast =
-                            rule.cast_key.get_or_init(|| cast_keys::columns(open.rel, rule.number));
+                        let cast = rule.cast_key.get_or_init(|| cast_keys::columns(rule.number));
                         let is_needed = match cast {
                             Some(columns) => cast_keys::need_check(columns, old, new),
                             None => {

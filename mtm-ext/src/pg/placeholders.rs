@@ -52,6 +52,11 @@ pub fn are_many() -> bool {
     KNOWN.with_borrow(|known| known.len() > MANY)
 }
 
+/// This one may have lost its value, and is then hidden like those that were set for others.
+pub(super) fn note_withdrawn(name: &CStr) {
+    KNOWN.with_borrow_mut(|known| known.insert(name.to_bytes().to_ascii_lowercase(), None));
+}
+
 /// Before these are set for somebody: of all that were set for others, only they exist.
 pub fn only<'a>(names: impl Iterator<Item = &'a [u8]>) {
     let wanted: BTreeSet<Vec<u8>> = names.map(<[u8]>::to_ascii_lowercase).collect();

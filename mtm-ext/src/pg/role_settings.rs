@@ -170,6 +170,9 @@ pub fn follow_database() {
             {
                 note(setting);
                 renew(setting);
+                if super::placeholders::is_one(setting) {
+                    super::placeholders::note_withdrawn(name);
+                }
             }
         }
     }

@@ -171,7 +171,7 @@ fn no_grant_of_a_definer_serves_a_query_for_all(a: &Arena) -> Result<()> {
 fn workers_forget_a_custom_one_of_the_database(a: &Arena) -> Result<()> {
     owner(a, "rs_keyed")?.run(
         "CREATE FUNCTION f(i int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
-           ASSERT concat(current_setting('session_rs.key', true)) = '' AND current_setting('plpgsql.extra_warnings') = 'none' OR i < 0;
+           ASSERT current_setting('session_rs.key', true) IS NULL AND current_setting('plpgsql.extra_warnings') = 'none' OR i < 0;
            ASSERT current_setting('auto_explain.log_timing', true) = 'off' OR i < 2; RETURN i; END $$;
          CREATE TABLE t(i int PRIMARY KEY); CREATE INDEX ON t(f(i))",
     )?;

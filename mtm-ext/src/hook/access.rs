@@ -197,11 +197,13 @@ fn refuse_copy(of: u32, application: &str, database: impl FnOnce() -> u32) {
     );
 }
 
-/// Sessions outlive the promotion of a standby, and those for replication are let in anywhere. What they wrote would be
-/// in no cluster.
+/// Sessions outlive the promotion of a standby, and those for replication and other extensions' workers are let in anywhere.
+/// What they wrote would be in no cluster.
 fn end_on_promoted() {
     let header = shmem::header();
-    if (header.standby.load(Ordering::Acquire) != 0 || session::is_walsender())
+    if (header.standby.load(Ordering::Acquire) != 0
+        || session::is_walsender()
+        || proc::is_background_worker())
         && !proc::is_in_recovery()
         && xact::my_database() == header.database.load(Ordering::Relaxed)
         && is_client()

@@ -1,10 +1,11 @@
 //! Workers of subscriptions. They give no statements, so all is looked at when they commit.
 
 use super::access;
-use crate::pg::{sqlrun, xact};
+use crate::pg::{shmem, sqlrun, xact};
 use crate::transaction::{subscription_progress, writes_past_cluster};
 use crate::{cluster, ddl, report};
 use core::cell::Cell;
+use core::sync::atomic::Ordering;
 use mtm_core::GenNum;
 use pgrx::PgSqlErrorCode;
 
@@ -15,6 +16,7 @@ thread_local! {
 
 /// Before each commit, also of nothing: an update of a row that this node still lacks would be skipped for good.
 pub(super) fn before_commit() {
+    end_on_copy();
     if !xact::is_subscriber() || !cluster::replicates() {
         return note_truncated();
     }
@@ -34,6 +36,22 @@ pub(super) fn before_commit() {
         subscription_progress::restore();
     }
     note_truncated();
+}
+
+/// A worker's first commit comes before it takes the publisher's slot, whose changes the cluster would then never get.
+fn end_on_copy() {
+    let header = shmem::header();
+    if header.copied.load(Ordering::Acquire) != 0
+        && xact::is_subscriber()
+        && xact::my_database() == header.database.load(Ordering::Relaxed)
+    {
+        report::fatal(
+            PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW,
+            "terminating logical replication worker because this server is a copy of a node",
+            "The subscription is that node's.",
+            "Let the copy join, or make it a server of its own with mtm.unconfigure_node().",
+        );
+    }
 }
 
 /// Its TRUNCATE takes no writer's lock. Also before a PREPARE, and as `mtm_admin`: those are refused for what they have written.

@@ -24,6 +24,7 @@ checks!("joining":
     numbers_come_back,
     grows_from_one_node,
     copied_before_commits_are_durable,
+    a_copy_pulls_nothing_by_a_subscription,
 );
 
 /// What a write may wait for at most while a node joins or goes: on a busy machine, too.
@@ -539,4 +540,55 @@ fn wrong_steps_are_refused(a: &Arena) -> Result<()> {
     all_online(&own)?;
     equal(&own)?;
     own.cluster.destroy()
+}
+
+/// What it took from the publisher's slot, the cluster would never get.
+fn a_copy_pulls_nothing_by_a_subscription(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let mut own = Arena::new(a.cluster.another(
+        "pulls",
+        &[
+            ("wal_retrieve_retry_interval", "200ms"),
+            ("max_prepared_transactions", "600"),
+            ("max_worker_processes", "700"),
+        ],
+    )?);
+    let (publisher, port) =
+        (own.cluster.node(2)?.connect_as("postgres", "xtask")?, own.cluster.node(2)?.port);
+    let table = "CREATE TABLE public.j_pulled(id int PRIMARY KEY)";
+    publisher.run(&format!("{table}; CREATE PUBLICATION p FOR ALL TABLES"))?;
+    publisher.run("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")?;
+    own.run(1, table)?;
+    own.run(
+        1,
+        &format!(
+            "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1 port={port} dbname=postgres user=mtm' PUBLICATION p
+             WITH (create_slot = false, copy_data = false)"
+        ),
+    )?;
+    let new = New::copy(&own, 1, free_port(&own)?)?;
+    own.run(1, "ALTER SUBSCRIPTION s DISABLE")?;
+    super::concurrently::comes_true(&own, 1, "SELECT pid IS NULL FROM pg_stat_subscription")?;
+    publisher.run("INSERT INTO public.j_pulled VALUES (1)")?;
+    let (copy, count) =
+        (new.server.connect_as(DATABASE, "mtm_admin")?, "SELECT count(*) FROM j_pulled");
+    let has_pulled = until("the copy's worker has tried", GO_ON_WITHIN, || {
+        let has_pulled = copy.one(count)? == "1";
+        Ok((has_pulled
+            || new.server.log_tail(1000).contains("worker because this server is a copy"))
+        .then_some(has_pulled))
+    })?;
+    drop(copy);
+    new.join(&own)?;
+    own.cluster.nodes.push(new.server);
+    all_online(&own)?;
+    own.run(1, "ALTER SUBSCRIPTION s ENABLE")?;
+    if !has_pulled {
+        until("all have the row", GO_ON_WITHIN, || own.expect(count, "1").map(Some))?;
+    }
+    own.cluster.destroy()?;
+    ensure!(!has_pulled, "the copy alone has the row");
+    Ok(())
 }

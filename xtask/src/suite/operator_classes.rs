@@ -151,7 +151,15 @@ fn health_names_their_owners(a: &Arena) -> Result<()> {
 /// The server keeps it for the life of a process, and workers outlive all sessions.
 fn no_worker_keeps_the_cast_of_a_key(a: &Arena) -> Result<()> {
     is_not_kept(a, "oc_key.e")?;
-    is_not_kept(a, "text")
+    is_not_kept(a, "text")?;
+    // With the server's own casts, an equal key is still an unchanged one.
+    a.run(
+        1,
+        "CREATE TABLE oc_floats(k float8 PRIMARY KEY); CREATE TABLE oc_orphan AS SELECT 1.0 AS k",
+    )?;
+    a.run(1, "ALTER TABLE oc_orphan ADD FOREIGN KEY (k) REFERENCES oc_floats NOT VALID")?;
+    a.on(1)?.run("UPDATE oc_orphan SET k = 1.00")?;
+    a.run(1, "DROP TABLE oc_orphan, oc_floats").map(drop)
 }
 
 fn is_not_kept(a: &Arena, from: &str) -> Result<()> {

@@ -1,9 +1,9 @@
-//! Foreign keys whose columns may reach the parent's types by a cast.
+//! Foreign keys whose columns may reach the parent's types by a user's cast.
 //!
 //! To see whether an UPDATE has changed such a key, the server calls the cast, and keeps its function for the life of the
 //! process. A worker would go on calling one that is no cast any more, or is gone. So their bytes are compared.
 
-use crate::pg::compat;
+use crate::pg::{catalog, compat};
 use crate::rows::types;
 use pgrx::pg_sys::{self, Oid, TupleTableSlot};
 
@@ -17,8 +17,27 @@ pub(super) unsafe fn columns(constraint: Oid) -> Option<Vec<i16>> {
         let key = compat::foreign_key(constraint)?;
         let base = |table, column: &i16| pg_sys::getBaseType(pg_sys::get_atttype(table, *column));
         let mut pairs = key.child_columns.iter().zip(&key.parent_columns);
-        let is_cast = pairs.any(|(own, parents)| base(key.child, own) != base(key.parent, parents));
+        let is_cast = pairs.any(|(own, parents)| {
+            let own = base(key.child, own);
+            own != base(key.parent, parents) && has_users_cast(own)
+        });
         is_cast.then(|| key.child_columns.to_vec())
+    }
+}
+
+/// The server's own cannot be replaced.
+fn has_users_cast(from: Oid) -> bool {
+    const CASTS: u32 = 2605;
+    const BY_TYPES: u32 = 2661;
+    // SAFETY: inside a transaction; a row of that catalog begins with its own OID, and then its source's.
+    unsafe {
+        catalog::scan(
+            CASTS.into(),
+            Some(BY_TYPES.into()),
+            [(2, from)],
+            core::ptr::null_mut(),
+            |row| *pg_sys::GETSTRUCT(row).cast::<u32>() >= pg_sys::FirstNormalObjectId,
+        )
     }
 }
 

@@ -264,5 +264,15 @@ fn not_for_the_next_statement(a: &Arena) -> Result<()> {
     )?;
     a.run(1, "INSERT INTO cs_mine SELECT cs_renew()")?;
     a.run(1, "INSERT INTO cs_mine SELECT cs_clears()")?;
+    // Peers check the keys of earlier rows when a statement comes.
+    a.run(
+        1,
+        "CREATE TYPE cs_one AS ENUM ('1');
+         CREATE FUNCTION cs_cast(cs_one) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN public.cs_peek()::int; END';
+         CREATE CAST (cs_one AS int) WITH FUNCTION cs_cast AS IMPLICIT; CREATE TABLE cs_child(k cs_one PRIMARY KEY REFERENCES cs_vault)",
+    )?;
+    let checked = a.run(1, "INSERT INTO cs_child VALUES ('1'); SELECT cs_renew()");
+    a.run(1, "DROP TABLE cs_child; DROP TYPE cs_one CASCADE")?;
+    checked?;
     a.expect("SELECT sum(id) FROM cs_mine", "6")
 }

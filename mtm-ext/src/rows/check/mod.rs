@@ -23,6 +23,7 @@ use pgrx::pg_sys::{self, Oid};
 
 pub(super) use rules::{Rule, is_of_parent, rules};
 
+use super::custom_settings::on_peer;
 use super::invalidation::may_be_stale;
 use super::open_table::Open;
 use crate::pg::compat;
@@ -185,7 +186,7 @@ impl Pending {
         unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) }
         for (key, group) in core::mem::take(&mut self.groups) {
             // SAFETY: the caller's promise.
-            if !unsafe { self.check_group(key, &group, due(key.0, &group)) } {
+            if !on_peer::without(|| unsafe { self.check_group(key, &group, due(key.0, &group)) }) {
                 later.insert(key, group);
             }
         }

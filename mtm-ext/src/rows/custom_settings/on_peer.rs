@@ -35,6 +35,14 @@ pub(in crate::rows) fn forget() {
     SET_AT.set(None);
 }
 
+/// Runs `work`, which is about earlier rows, without them. After an ERROR nobody needs them any more.
+pub(in crate::rows) fn without<R>(work: impl FnOnce() -> R) -> R {
+    let given = GIVEN.take();
+    let result = work();
+    GIVEN.set(given);
+    result
+}
+
 /// Sets them until this nest level ends, which is the current one.
 pub(in crate::rows) fn set(level: i32) {
     if SET_AT.get().is_some() {

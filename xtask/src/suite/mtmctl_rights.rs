@@ -570,12 +570,15 @@ fn views_without_data_stay_so(a: &Arena) -> Result<()> {
     old.owner()?.run(
         "CREATE MATERIALIZED VIEW ctl_never AS SELECT 1 / i FROM generate_series(0, 1) AS i WITH NO DATA;
          CREATE MATERIALIZED VIEW ctl_source AS SELECT 1; CREATE VIEW ctl_between AS TABLE ctl_source;
-         CREATE MATERIALIZED VIEW ctl_full AS TABLE ctl_between; REFRESH MATERIALIZED VIEW ctl_source WITH NO DATA",
+         CREATE MATERIALIZED VIEW ctl_full AS TABLE ctl_between; REFRESH MATERIALIZED VIEW ctl_source WITH NO DATA;
+         CREATE MATERIALIZED VIEW ctl_unseen AS SELECT 1;
+         CREATE FUNCTION ctl_reads() RETURNS int LANGUAGE sql AS 'TABLE public.ctl_unseen';
+         CREATE MATERIALIZED VIEW ctl_calling AS SELECT ctl_reads(); REFRESH MATERIALIZED VIEW ctl_unseen WITH NO DATA",
     )?;
-    old.moves(&new, &["--switch"], true, &["the database has moved"])?;
-    let filled = "SELECT string_agg(matviewname, ' ') FROM pg_matviews WHERE ispopulated";
+    old.moves(&new, &["--switch", "--trust-owners"], true, &["the database has moved"])?;
+    let filled = "SELECT string_agg(matviewname, ' ' ORDER BY matviewname) FROM pg_matviews WHERE ispopulated";
     let filled = new.owner()?.one(filled)?;
-    ensure!(filled == "ctl_full", "{filled}");
+    ensure!(filled == "ctl_calling ctl_full", "{filled}");
     old.server.destroy()?;
     new.server.destroy()
 }

@@ -120,9 +120,10 @@ fn for_everybody(mut line: Line) -> Line {
     line
 }
 
-/// The reason of a status, without what clients have called their prepared transactions.
+/// The reason of a status, without what clients have called their prepared transactions, and what the referee has said.
 fn without_names(reason: &str) -> &str {
     const BEFORE: &str = "a prepared transaction may be in the way";
+    let reason = reason.split_once("; the referee: ").map_or(reason, |(ours, _)| ours);
     reason.find(BEFORE).map_or(reason, |at| &reason[..at + BEFORE.len()])
 }
 
@@ -222,6 +223,7 @@ mod tests {
         assert_eq!(problem(said), "it does not say how it is");
         let hint = "recovery: remove the cause; a prepared transaction may be in the way";
         assert_eq!(problem(&format!("{hint}: 'order of ann' in database \"shop\"")), hint);
+        assert_eq!(problem("no majority; the referee: role \"ann\" is refused"), "no majority");
         assert_eq!(problem("it is being drained"), "it is being drained");
     }
 

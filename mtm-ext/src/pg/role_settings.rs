@@ -36,6 +36,10 @@ thread_local! {
     static LOOKED_IN: Cell<pg_sys::TransactionId> = const { Cell::new(pg_sys::InvalidTransactionId) };
     /// What it has seen.
     static FOLLOWED: RefCell<Option<[Entries; 2]>> = const { RefCell::new(None) };
+    /// How often that was something new.
+    static CHANGES: Cell<u64> = const { Cell::new(0) };
+    /// The `search_path` of the server's configuration when this process logged in.
+    static PATH_OF_SERVER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// The value that a new session of this role gets for a setting, and from where. Inside a transaction.
@@ -83,6 +87,8 @@ pub fn before_login() {
     compat::settings().into_iter().for_each(|setting| unsafe { note(setting) });
     // SAFETY: a variable of this process.
     LOGIN_READ.set(unsafe { pg_sys::PgReloadTime });
+    // SAFETY: the variable of a setting, a C string that is copied at once.
+    PATH_OF_SERVER.set(unsafe { bytes(pg_sys::namespace_search_path) });
     HAS_OWN.set(true);
 }
 
@@ -177,6 +183,18 @@ pub fn follow_database() {
         }
     }
     FOLLOWED.set(Some(now));
+    CHANGES.set(CHANGES.get() + 1);
+}
+
+/// How often [`follow_database`] has found something new.
+pub fn changes() -> u64 {
+    CHANGES.get()
+}
+
+/// In a process of the nodes: the `search_path` of a new session whose role has none. Inside a transaction.
+pub fn path_of_database() -> Vec<u8> {
+    stored(pg_sys::InvalidOid, b"search_path")
+        .map_or_else(|| PATH_OF_SERVER.with_borrow(Clone::clone), |(path, _)| path)
 }
 
 /// Gives a setting the value that a new session of a role without settings of its own would have.

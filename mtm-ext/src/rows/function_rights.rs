@@ -46,8 +46,8 @@ struct Path {
 }
 
 thread_local! {
-    /// The database's path, in a process whose own is [`PLAIN`].
-    static GIVEN: RefCell<Option<Vec<u8>>> = const { RefCell::new(None) };
+    /// Whether this process' own path is [`PLAIN`].
+    static IS_PLAIN: Cell<bool> = const { Cell::new(false) };
     /// What was found for owners.
     static KNOWN: RefCell<HashMap<pg_sys::Oid, Path>> = RefCell::new(HashMap::new());
     /// Tables whose functions need the whole path, as long as no function changes: so many changes were known then.
@@ -240,12 +240,9 @@ static FUNCTIONS: AtomicU64 = AtomicU64::new(0);
 
 /// From now on this process finds nothing without its schema, unless it calls functions of a table.
 pub(crate) fn begin() {
-    GIVEN.with_borrow_mut(|given| {
-        if given.is_none() {
-            *given = Some(current().to_bytes().to_vec());
-            crate::pg::bgworker::set_config(c"search_path", PLAIN);
-        }
-    });
+    if !IS_PLAIN.replace(true) {
+        crate::pg::bgworker::set_config(c"search_path", PLAIN);
+    }
 }
 
 /// Before functions of a table are called: takes the path that they need and the writer's custom settings, until these
@@ -356,8 +353,13 @@ pub(super) fn namesake(
     })
 }
 
+/// Grows with all that a [`Path`] depends on.
+fn changes() -> u64 {
+    CHANGES.load(Relaxed) + role_settings::changes()
+}
+
 fn with_path<R>(owner: pg_sys::Oid, work: impl FnOnce(&Path) -> R) -> R {
-    let changes = CHANGES.load(Relaxed);
+    let changes = changes();
     KNOWN.with_borrow_mut(|known| {
         if known.get(&owner).is_none_or(|path| path.changes != changes) {
             register();
@@ -395,11 +397,13 @@ fn set(path: &CStr) {
 impl Path {
     fn of(owner: pg_sys::Oid) -> Self {
         // Whatever changes from here on makes it look again.
-        let changes = CHANGES.load(Relaxed);
-        let given = GIVEN.with_borrow(Clone::clone).unwrap_or_else(|| {
+        let changes = changes();
+        let given = if IS_PLAIN.get() {
+            role_settings::path_of_database()
+        } else {
             // SAFETY: the setting exists; its value is a C string that is copied at once.
             unsafe { bytes(pg_sys::GetConfigOptionResetString(c"search_path".as_ptr())) }
-        });
+        };
         let others = others(owner);
         let in_use = in_use(&others);
         let (mut whole, mut safe, mut open) = (Vec::new(), Vec::new(), Vec::new());

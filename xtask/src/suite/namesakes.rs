@@ -149,11 +149,9 @@ fn values_name_what_is_the_servers(a: &Arena) -> Result<()> {
         "CREATE TEXT SEARCH CONFIGURATION english (COPY = simple);
          CREATE TABLE t(id int PRIMARY KEY, c regconfig); CREATE INDEX ON t ((id + 1))",
     )?;
-    // The second time its workers forget the path.
     for (id, path) in [(1, "nm_words, pg_catalog"), (2, "public")] {
         a.run(1, &format!("ALTER DATABASE {DATABASE} SET search_path = {path}"))?;
-        without_three(a, &format!("INSERT INTO nm_words.t VALUES ({id}, 'pg_catalog.english')"))?;
-        all_are_online(a)?;
+        a.run(1, &format!("INSERT INTO nm_words.t VALUES ({id}, 'pg_catalog.english')"))?;
     }
     let same = a.expect("SELECT c FROM nm_words.t", "english;english");
     a.run(1, "DROP OWNED BY nm_words")?;

@@ -18,6 +18,7 @@ checks!("role_settings":
     no_query_text_shows_them,
     no_grant_of_a_definer_serves_a_query_for_all,
     workers_forget_a_custom_one_of_the_database,
+    workers_follow_the_path_of_the_database,
 );
 
 /// Has a function of this role called in each kind of process. It fails where a condition does not hold.
@@ -190,4 +191,26 @@ fn workers_forget_a_custom_one_of_the_database(a: &Arena) -> Result<()> {
         &format!("ALTER DATABASE {DATABASE} RESET auto_explain.log_timing; DROP OWNED BY rs_keyed"),
     )?;
     inserted.and(later).map(drop)
+}
+
+/// Neither the one with which they have started, nor that of their superuser.
+fn workers_follow_the_path_of_the_database(a: &Arena) -> Result<()> {
+    let session = owner(a, "rs_path")?;
+    session.run(
+        "CREATE FUNCTION f(i int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           ASSERT inet_client_addr() IS NOT NULL OR ('rs_path' = ANY (current_schemas(false))) = (i > 0); RETURN i; END $$;
+         CREATE TABLE t(i int PRIMARY KEY); CREATE INDEX ON t(f(i))",
+    )?;
+    // The built-in one begins with "$user".
+    let paths = [("public", -1), ("rs_path", 1), ("public", -2), ("DEFAULT", 2)];
+    let inserted = paths.iter().try_for_each(|(path, row)| {
+        a.run(2, &format!("ALTER DATABASE {DATABASE} SET search_path = {path}"))?;
+        session.run(&format!("INSERT INTO t VALUES ({row})"))?;
+        Ok(())
+    });
+    a.run(
+        2,
+        &format!("ALTER DATABASE {DATABASE} SET search_path = public; DROP OWNED BY rs_path"),
+    )?;
+    inserted
 }

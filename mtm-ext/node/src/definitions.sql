@@ -853,7 +853,7 @@ SELECT t.object, NULL, NULL, d.def, m.make,
            WHEN 'e' THEN
                (SELECT '-- Rows are partitioned by the numbers of its values, which no statement sets: replace the node.'
                   FROM pg_partitioned_table AS p JOIN pg_attribute AS a ON a.attrelid = p.partrelid
-                 WHERE p.partstrat = 'h' AND a.atttypid = t.oid AND p.partattrs::int2[] && ARRAY[0::int2, a.attnum] LIMIT 1)
+                 WHERE p.partstrat = 'h' AND a.atttypid = t.oid AND (0 = ANY (p.partattrs) OR a.attnum = ANY (p.partattrs)) LIMIT 1)
            WHEN 'c' THEN NULL
            WHEN 'b' THEN u.unmake
            ELSE u.unmake || '; ' || m.make END,

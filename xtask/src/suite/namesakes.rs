@@ -22,6 +22,7 @@ checks!("namesakes":
     values_name_what_is_the_servers,
     a_returning_node_finds_our_table_for_a_key,
     no_grant_within_a_schema_goes_to_other_databases,
+    trusted_extensions_confuse_no_comparison,
 );
 
 fn nobody_asks_under_a_name_that_is_not_committed(a: &Arena) -> Result<()> {
@@ -168,4 +169,27 @@ fn no_grant_within_a_schema_goes_to_other_databases(a: &Arena) -> Result<()> {
         .refused("CREATE SCHEMA nm_grants GRANT CONNECT ON DATABASE postgres TO pg_monitor")?;
     ensure!(refused.state == "0A000", "{refused}");
     Ok(())
+}
+
+/// The owner of a database may put their operators and casts beside the server's own.
+fn trusted_extensions_confuse_no_comparison(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let missing = a.ask(
+        1,
+        "SELECT string_agg(DISTINCT quote_ident(name), ',') FROM pg_available_extension_versions
+         WHERE trusted AND requires IS NULL AND name NOT IN (SELECT extname FROM pg_extension)
+           AND name NOT IN ('pgcrypto', 'tablefunc') AND name NOT LIKE 'pl%'",
+    )?;
+    a.run(1, "CREATE TABLE nm_compared(k text PRIMARY KEY, v int[]); INSERT INTO nm_compared VALUES ('a', '{1}')")?;
+    for name in missing.split(',') {
+        a.run(1, &format!("CREATE EXTENSION {name} SCHEMA pg_catalog"))?;
+    }
+    let compared = a.on(1)?.patience(Duration::from_secs(120)).run(
+        "SELECT count(*) FROM mtm.compare_definitions(); SELECT count(*) FROM mtm.compare('nm_compared');
+         SELECT count(*) FROM mtm.health(); SELECT count(*) FROM mtm.metrics()",
+    );
+    a.run(1, &format!("DROP EXTENSION {missing}"))?;
+    Ok(compared.map(drop)?)
 }

@@ -39,6 +39,7 @@ checks!("repairs":
     a_lent_schema_stays_its_owners,
     no_definers_statement_is_left_out,
     his_functions_make_no_table,
+    xml_is_updated_as_it_is_stored,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -704,4 +705,13 @@ fn no_definers_statement_is_left_out(a: &Arena) -> Result<()> {
          CREATE TABLE rep_a.t(id int PRIMARY KEY CHECK (rep_a.ok())); INSERT INTO rep_a.t VALUES (1);
          ALTER TABLE rep_a.t OWNER TO rep_bob";
     mends_rows(a, made, "DELETE FROM rep_a.t", "rep_a.t")
+}
+
+fn xml_is_updated_as_it_is_stored(a: &Arena) -> Result<()> {
+    mends_rows(
+        a,
+        r"CREATE TABLE rep_a.t(id int PRIMARY KEY, x xml); INSERT INTO rep_a.t VALUES (1, E'\n\na<b/>')",
+        "UPDATE rep_a.t SET x = '<c/>'",
+        "rep_a.t",
+    )
 }

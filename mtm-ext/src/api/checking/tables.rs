@@ -307,7 +307,8 @@ impl Column {
     /// Its value in `r` for [`Self::equals`]. What is written without quotes is a number, whatever the table is by now.
     fn given(&self) -> String {
         let number = if self.is_bare() { "::pg_catalog.int8" } else { "" };
-        format!("r.{}{number}", self.name)
+        // A key is found by what its output function makes of it.
+        if self.in_key { format!("r.{}{number}", self.name) } else { self.value() }
     }
 
     /// Whether it is written without quotes.

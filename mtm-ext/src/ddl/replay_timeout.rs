@@ -26,8 +26,9 @@ static CALLS: AtomicU32 = AtomicU32::new(0);
 static SCANS: AtomicBool = AtomicBool::new(false);
 /// Whether that is still to be found out.
 static MAY_SCAN: AtomicBool = AtomicBool::new(false);
-/// The hook that ours replaces meanwhile.
+/// The hook that ours replaces once it is needed. It stays: a library that is loaded meanwhile may follow it.
 static mut PREVIOUS: pg_sys::fmgr_hook_type = None;
+static HOOK: std::sync::Once = std::sync::Once::new();
 
 /// While this exists, functions are not waited for without end.
 pub(super) struct Timed;
@@ -51,8 +52,10 @@ impl Timed {
                 start(Work::Row);
                 return Some(Self);
             }
-            PREVIOUS = pg_sys::fmgr_hook;
-            pg_sys::fmgr_hook = Some(called);
+            HOOK.call_once(|| {
+                PREVIOUS = pg_sys::fmgr_hook;
+                pg_sys::fmgr_hook = Some(called);
+            });
         }
         CALLS.store(0, Relaxed);
         SCANS.store(false, Relaxed);
@@ -64,10 +67,7 @@ impl Timed {
 
 impl Drop for Timed {
     fn drop(&mut self) {
-        if TIMES.swap(false, Relaxed) {
-            // SAFETY: as in `begin`; nobody else changes hooks after the start of a process.
-            unsafe { pg_sys::fmgr_hook = PREVIOUS };
-        }
+        TIMES.store(false, Relaxed);
         start(Work::Search);
     }
 }
@@ -118,13 +118,8 @@ pub(super) fn query_ended() {
     start(between_calls());
 }
 
-/// The server calls a function, or has called it.
-#[pgrx::pg_guard]
-unsafe extern "C-unwind" fn called(
-    event: pg_sys::FmgrHookEventType::Type,
-    function: *mut pg_sys::FmgrInfo,
-    argument: *mut pg_sys::Datum,
-) {
+/// Only the outermost call is timed.
+fn count(event: pg_sys::FmgrHookEventType::Type) {
     let calls = CALLS.load(Relaxed);
     if event == pg_sys::FmgrHookEventType::FHET_START {
         CALLS.store(calls + 1, Relaxed);
@@ -136,6 +131,18 @@ unsafe extern "C-unwind" fn called(
         if calls == 1 {
             start(between_calls());
         }
+    }
+}
+
+/// The server calls a function, or has called it.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn called(
+    event: pg_sys::FmgrHookEventType::Type,
+    function: *mut pg_sys::FmgrInfo,
+    argument: *mut pg_sys::Datum,
+) {
+    if TIMES.load(Relaxed) {
+        count(event);
     }
     // SAFETY: the server's arguments.
     unsafe {

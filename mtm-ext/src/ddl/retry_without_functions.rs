@@ -19,8 +19,9 @@ use std::cell::{Cell, RefCell};
 static SILENT: AtomicBool = AtomicBool::new(false);
 /// Whether the statement only defines an index.
 static DEFINES: AtomicBool = AtomicBool::new(false);
-/// The hook that ours replaces meanwhile.
+/// The hook that ours replaces once it is needed. It stays: a library that is loaded meanwhile may follow it.
 static mut PREVIOUS: pg_sys::fmgr_hook_type = None;
+static HOOK: std::sync::Once = std::sync::Once::new();
 
 thread_local! {
     /// See [`forbid_calls`].
@@ -70,8 +71,10 @@ impl Silence {
                 }
                 _ => (pg_sys::InvalidOid, Vec::new()),
             };
-            PREVIOUS = pg_sys::fmgr_hook;
-            pg_sys::fmgr_hook = Some(called);
+            HOOK.call_once(|| {
+                PREVIOUS = pg_sys::fmgr_hook;
+                pg_sys::fmgr_hook = Some(called);
+            });
             DEFINES.store(tag(stmt) == NodeTag::T_IndexStmt, Relaxed);
             SILENT.store(true, Relaxed);
             Some(Self { table, columns, since: touched_relations::mark() })
@@ -122,8 +125,6 @@ fn warn_of_missing_values(table: Oid, column: &[u8]) {
 impl Drop for Silence {
     fn drop(&mut self) {
         SILENT.store(false, Relaxed);
-        // SAFETY: as in `begin`; nobody else changes hooks after the start of a process.
-        unsafe { pg_sys::fmgr_hook = PREVIOUS };
     }
 }
 

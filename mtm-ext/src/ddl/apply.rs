@@ -181,7 +181,7 @@ fn apply_statement(mut s: Statement) {
     let whole = s.flags.has(Flags::FIRE_TRIGGERS);
     let running = Running::begin(whole);
     let emptying = table_rewrite::emptying(s.flags.has(Flags::EMPTY_REWRITTEN));
-    let found = trusted_constraints::Found::begin();
+    let found = trusted_constraints::find_no_orphans();
     revoked_rights::within(&revoked_rights::take(), &s.current_user, || {
         context::within(&s, whole, || {
             temporary_in_scripts::within(whole, || {

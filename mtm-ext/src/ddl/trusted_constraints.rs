@@ -6,10 +6,13 @@
 //! and local tables the origin has not seen.
 
 use super::{applying, local_tables, replay_timeout, table_rewrite};
+use crate::pg::flag::Flag;
 use crate::pg::parse::{elements, look_up, tag};
 use crate::pg::{compat, inheritance, next_hook};
 use pgrx::pg_sys::{self, NodeTag};
+use std::cell::Cell;
 use std::ffi::CStr;
+use std::sync::Once;
 
 /// Whether the origin has not seen the table's rows, and this node can still refuse.
 fn has_own_rows(table: pg_sys::Oid) -> bool {
@@ -72,29 +75,23 @@ unsafe fn added(command: *const pg_sys::AlterTableCmd) -> Vec<*mut pg_sys::Const
     }
 }
 
-/// The hook that ours replaces while a statement is executed.
+/// The hook that ours replaces from the first statement on. It stays: a library that a function loads may follow it.
 static mut PREVIOUS: pg_sys::ExecutorRun_hook_type = None;
 
-/// While this exists, the server's question for rows without parents has the answer "none".
-pub(super) struct Found;
-
-impl Found {
-    /// Begins. Only one exists at a time.
-    pub(super) fn begin() -> Self {
-        // SAFETY: hooks are variables of this process, which has one thread.
-        unsafe {
-            PREVIOUS = pg_sys::ExecutorRun_hook;
-            pg_sys::ExecutorRun_hook = Some(run);
-        }
-        Self
-    }
+thread_local! {
+    /// See [`find_no_orphans`].
+    static FINDS_NONE: Cell<bool> = const { Cell::new(false) };
 }
 
-impl Drop for Found {
-    fn drop(&mut self) {
-        // SAFETY: as in `begin`; nobody else changes hooks after the start of a process.
-        unsafe { pg_sys::ExecutorRun_hook = PREVIOUS };
-    }
+/// While the result exists, the server's question for rows without parents has the answer "none".
+pub(super) fn find_no_orphans() -> Flag {
+    static HOOK: Once = Once::new();
+    // SAFETY: hooks are variables of this process, which has one thread.
+    HOOK.call_once(|| unsafe {
+        PREVIOUS = pg_sys::ExecutorRun_hook;
+        pg_sys::ExecutorRun_hook = Some(run);
+    });
+    Flag::set(&FINDS_NONE, true)
 }
 
 compat::executor_run_hook!(run, run_unless_known);
@@ -108,7 +105,7 @@ unsafe fn run_unless_known(desc: *mut pg_sys::QueryDesc, mut wanted: compat::Wan
         if text.is_null() { &[] } else { CStr::from_ptr(text).to_bytes() }
     };
     // SAFETY: the server's argument.
-    if asks_for_orphans(text) && unsafe { is_known(desc) }
+    if FINDS_NONE.get() && asks_for_orphans(text) && unsafe { is_known(desc) }
         || super::retry_without_functions::reads_nothing()
     {
         // Begins and ends without a row.
@@ -133,8 +130,14 @@ unsafe extern "C-unwind" fn is_known(desc: *const pg_sys::QueryDesc) -> bool {
     }
 }
 
-/// Whether this is the query with which the server checks a whole table.
+/// Whether this is the query with which the server checks a whole table. Its settings tell it from a function's copy.
 fn asks_for_orphans(text: &[u8]) -> bool {
+    // SAFETY: settings of this process.
+    if unsafe {
+        pg_sys::work_mem != pg_sys::maintenance_work_mem || pg_sys::hash_mem_multiplier > 1.0
+    } {
+        return false;
+    }
     let has = |part: &[u8]| text.windows(part.len()).any(|window| window == part);
     text.starts_with(b"SELECT fk.\"") && has(b" fk LEFT OUTER JOIN ") && has(b" WHERE pk.\"")
 }

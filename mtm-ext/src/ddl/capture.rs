@@ -39,7 +39,10 @@ pub(crate) unsafe fn before(
     // SAFETY: as above.
     if let Some((inner, text)) = unsafe { create_table_as::explained(stmt, text) } {
         // SAFETY: the inner statement is analysed.
-        return unsafe { announce(inner, text) };
+        return unsafe {
+            check_meaning(inner, &text);
+            announce(inner, text)
+        };
     }
     // SAFETY: as above.
     match scope(unsafe { command_tag(stmt) }) {

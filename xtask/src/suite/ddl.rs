@@ -30,6 +30,8 @@ checks!("ddl":
     settings_that_name_what_is_gone,
     remote_functions_by_effect,
     migration_like_an_application,
+    no_text_is_read_in_two_ways,
+    a_function_may_ask_for_orphans,
 );
 
 fn functions_in_sql_and_plpgsql(a: &Arena) -> Result<()> {
@@ -331,4 +333,36 @@ fn migration_like_an_application(a: &Arena) -> Result<()> {
     )?;
     a.run(1, "DELETE FROM d_users WHERE name = 'user7'")?;
     a.expect("SELECT (SELECT count(*) FROM d_users), (SELECT count(*) FROM d_posts), version FROM d_version", "19,19,2")
+}
+
+/// The server reads a whole string before its SET runs.
+fn no_text_is_read_in_two_ways(a: &Arena) -> Result<()> {
+    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+        return Ok(());
+    }
+    let create = r"CREATE MATERIALIZED VIEW d_two_ways AS SELECT 'a\tb' AS s";
+    for explain in ["", "EXPLAIN ANALYZE"] {
+        let refused = a
+            .on(1)?
+            .refused(&format!("SET standard_conforming_strings = off; {explain} {create}"))?;
+        ensure!(refused.state == "0A000", "{refused}");
+        a.run(1, &format!("{explain} {create}"))?;
+        a.expect("SELECT length(s) FROM d_two_ways", "4")?;
+        a.run(1, "DROP MATERIALIZED VIEW d_two_ways")?;
+    }
+    Ok(())
+}
+
+/// In the words of the server's own check of a foreign key, which peers skip.
+fn a_function_may_ask_for_orphans(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        r#"CREATE TABLE d_orphans(i int PRIMARY KEY); INSERT INTO d_orphans VALUES (1);
+           CREATE FUNCTION d_orphan(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+             EXECUTE 'SELECT fk."i" FROM public.d_orphans fk LEFT OUTER JOIN public.d_orphans pk ON false WHERE pk."i" IS NULL'
+               INTO STRICT n; RETURN n; END $$;
+           CREATE TABLE d_asking(i int PRIMARY KEY); INSERT INTO d_asking VALUES (1)"#,
+    )?;
+    a.run(1, "CREATE INDEX ON d_asking (d_orphan(i))")?;
+    a.run(1, "DROP TABLE d_asking, d_orphans").map(drop)
 }

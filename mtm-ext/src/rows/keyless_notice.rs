@@ -1,7 +1,8 @@
 //! The notice that a table has no primary key when that matters: when a session changes its rows for the first
 //! time, not when the table is made, which often gets its key a moment later.
 
-use crate::pg::{compat, sqlrun, xact};
+use super::own_tables::OWN_TABLES;
+use crate::pg::{catalog, compat, sqlrun, xact};
 use crate::{ddl, guc};
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -72,10 +73,14 @@ unsafe extern "C-unwind" fn look(plan: *const pg_sys::PlannedStmt) {
             seen.insert(table.to_u32());
         });
         // SAFETY: the query holds a lock on the table.
-        if unsafe { lacks_key(table) } {
+        if unsafe { lacks_key(table) } && !is_own(table) {
             warn(table, stays);
         }
     }
+}
+
+fn is_own(table: pg_sys::Oid) -> bool {
+    OWN_TABLES.iter().any(|name| catalog::own_table(name) == Some(table))
 }
 
 /// Whether nothing but the whole row tells which one is meant.

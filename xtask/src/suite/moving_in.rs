@@ -4,7 +4,7 @@
 use super::arena::Arena;
 use super::checks;
 use super::concurrently::comes_true;
-use super::failing::admin;
+use super::failing::{admin, said_since};
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
@@ -88,6 +88,8 @@ fn a_subscription_fills_all_nodes(a: &Arena) -> Result<()> {
     old.run("INSERT INTO m_moved VALUES (1001, 'after')")?;
     old.run("UPDATE m_moved SET t = 'after' WHERE id <= 10; DELETE FROM m_moved WHERE id = 11")?;
     arrives("changes are everywhere", "1000,11")?;
+    let warnings = said_since(node, 0, "recovered_progress\" has no primary key")?;
+    ensure!(warnings == 0, "users are asked to change our table");
     drop(old);
     node.kill()?;
     node.start()?;
@@ -128,8 +130,7 @@ fn a_subscription_fills_all_nodes(a: &Arena) -> Result<()> {
     two.start()?;
     let is_kept = until("node 2 has tried it", PATIENCE, || {
         let is_kept = admin(a, 2)?.one("SELECT count(*) FROM m_kept")? == "1";
-        Ok((!is_kept || super::failing::said_since(two, since, "could not truncate")? > 0)
-            .then_some(is_kept))
+        Ok((!is_kept || said_since(two, since, "could not truncate")? > 0).then_some(is_kept))
     })?;
     admin(a, 2)?.run("DROP TABLE m_kept")?;
     a.cluster.wait_online()?;

@@ -314,6 +314,7 @@ pub(super) fn announce(
     followers: &[u32],
     again: bool,
 ) -> Result<Lsn, Gid> {
+    commit_record::refuse_origin_of_peers();
     let children = xact::committed_children();
     let gid = stamp(xid, work.map(|work| work.operation));
     ANNOUNCED.set(Some(gid));

@@ -135,6 +135,19 @@ pub fn is_row_of_peer(origin: pg_sys::RepOriginId) -> bool {
     (ROWS_OF_PEERS..DO_NOT_REPLICATE).contains(&origin)
 }
 
+/// Before a commit is announced: an ERROR if the session's own origin has kept its rows from the streams.
+pub fn refuse_origin_of_peers() {
+    let own = MARKED.get().unwrap_or_else(Origin::current).id;
+    if is_row_of_peer(own) {
+        crate::report::error(
+            pgrx::PgSqlErrorCode::ERRCODE_PROGRAM_LIMIT_EXCEEDED,
+            format!("cannot replicate what is written with replication origin number {own}"),
+            &format!("Numbers from {ROWS_OF_PEERS} on mark the rows of other nodes."),
+            "Drop replication origins or subscriptions that are not needed, and create this one again.",
+        );
+    }
+}
+
 /// Undoes the marks.
 pub fn unmark_commit_record() {
     other_databases::unmark_commit();

@@ -15,6 +15,7 @@ checks!("moving_in":
     a_subscription_fills_all_nodes,
     what_others_commit_is_not_pulled_again,
     no_subscription_truncates_on_one_node,
+    no_origin_passes_for_a_peer,
 );
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -238,4 +239,19 @@ fn no_subscription_truncates_on_one_node(a: &Arena) -> Result<()> {
         a.expect("SELECT count(*) FROM m_stays", "1")?;
     }
     a.run(1, "DROP TABLE m_stays; DROP ROLE m_empties").map(drop)
+}
+
+/// Its rows would be sent to nobody. Who may create subscriptions can count up to such a number.
+fn no_origin_passes_for_a_peer(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE m_high(i int PRIMARY KEY)")?;
+    admin(a, 1)?.run("INSERT INTO pg_replication_origin VALUES (65282, 'm_high')")?;
+    let session = a.on(1)?;
+    session.run("SELECT pg_replication_origin_session_setup('m_high')")?;
+    let refused = session.refused("INSERT INTO m_high VALUES (1)")?;
+    ensure!(refused.state == "54000", "{refused}");
+    session.run(
+        "SELECT pg_replication_origin_session_reset(), pg_replication_origin_drop('m_high')",
+    )?;
+    session.run("INSERT INTO m_high VALUES (2)")?;
+    a.expect("TABLE m_high", "2")
 }

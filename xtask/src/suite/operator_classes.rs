@@ -178,7 +178,11 @@ fn is_not_kept(a: &Arena, from: &str) -> Result<()> {
     )?;
     a.run(1, &format!("CREATE TABLE oc_key.p(k int PRIMARY KEY); CREATE TABLE oc_key.c(id int PRIMARY KEY, k {from} REFERENCES oc_key.p, n int)"))?;
     a.run(1, "INSERT INTO oc_key.p VALUES (1); INSERT INTO oc_key.c VALUES (1, '1', 0)")?;
-    a.run(1, "UPDATE oc_key.c SET n = 1")?;
+    // The key does not depend on the cast, and a session keeps its function.
+    let session = a.on(1)?;
+    session.run("UPDATE oc_key.c SET n = 1")?;
+    session.run(&format!("DROP CAST ({from} AS int)"))?;
+    session.run("UPDATE oc_key.c SET n = -1")?;
     a.run(2, &format!("DROP FUNCTION oc_key.former CASCADE; {}", cast("present")))?;
     a.run(1, "UPDATE oc_key.c SET n = 2")?;
     // Peers still check the keys that are new.

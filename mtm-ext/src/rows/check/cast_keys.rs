@@ -16,12 +16,27 @@ pub(super) unsafe fn columns(constraint: Oid) -> Option<Vec<i16>> {
     unsafe {
         let key = compat::foreign_key(constraint)?;
         let base = |table, column: &i16| pg_sys::getBaseType(pg_sys::get_atttype(table, *column));
-        let mut pairs = key.child_columns.iter().zip(&key.parent_columns);
-        let is_cast = pairs.any(|(own, parents)| {
+        let mut pairs = key.child_columns.iter().zip(&key.parent_columns).zip(&key.parent_child);
+        let is_cast = pairs.any(|((own, parents), operator)| {
             let own = base(key.child, own);
-            own != base(key.parent, parents) && has_users_cast(own)
+            own != base(key.parent, parents) && (!reaches(own, *operator) || has_users_cast(own))
         });
         is_cast.then(|| key.child_columns.to_vec())
+    }
+}
+
+/// Whether the key's operator can take the child's type. A key outlives its cast, and the origin's session may have kept that.
+fn reaches(own: Oid, operator: Oid) -> bool {
+    let (mut parents, mut wanted) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
+    // SAFETY: cache look-ups inside a transaction, with pointers to our variables.
+    unsafe {
+        pg_sys::op_input_types(operator, &raw mut parents, &raw mut wanted);
+        pg_sys::can_coerce_type(
+            1,
+            &raw const own,
+            &raw const wanted,
+            pg_sys::CoercionContext::COERCION_IMPLICIT,
+        )
     }
 }
 

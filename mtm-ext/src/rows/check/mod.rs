@@ -93,6 +93,9 @@ impl Pending {
         new: *mut pg_sys::TupleTableSlot,
         recheck: *mut pg_sys::List,
     ) {
+        if self.unchecked {
+            return;
+        }
         for rule in open.rules.iter().filter(|rule| rule.on_update) {
             // SAFETY: the caller's promise; PostgreSQL decides as it does for its own triggers.
             unsafe {

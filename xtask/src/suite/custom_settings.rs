@@ -17,6 +17,7 @@ checks!("custom_settings":
     not_for_other_tables,
     for_who_was_away,
     not_for_the_next_statement,
+    only_what_a_definer_leaves,
 );
 
 /// Makes a function that puts a setting before a number, `?` if there is no such setting.
@@ -133,6 +134,11 @@ fn in_rewritten_rows(a: &Arena) -> Result<()> {
     a.run(1, "INSERT INTO cs_anew VALUES (1), (2)")?;
     a.run(2, "SET cs.tenant = 'a'; ALTER TABLE cs_anew ADD r float DEFAULT random()")?;
     expect(a, "cs_anew", "a1 a2")?;
+    table(a, "cs_beside", "cs.tenant")?;
+    a.run(1, "CREATE FUNCTION cs_notes() RETURNS int LANGUAGE sql AS 'INSERT INTO cs_beside VALUES (1) RETURNING id'")?;
+    a.run(2, "SET cs.tenant = 'n'; ALTER TABLE cs_anew ADD n int DEFAULT cs_notes()")?;
+    expect(a, "cs_anew", "n1 n2")?;
+    remove(a, "cs_beside")?;
     a.run(1, "CREATE MATERIALIZED VIEW cs_view AS SELECT id FROM cs_anew")?;
     a.run(1, &index("cs_view", "cs_anew"))?;
     a.run(3, "SET cs.tenant = 'b'; REFRESH MATERIALIZED VIEW cs_view")?;
@@ -275,4 +281,30 @@ fn not_for_the_next_statement(a: &Arena) -> Result<()> {
     a.run(1, "DROP TABLE cs_child; DROP TYPE cs_one CASCADE")?;
     checked?;
     a.expect("SELECT sum(id) FROM cs_mine", "6")
+}
+
+/// However it clears a setting, and if it fails before that. Its caller's functions see no more on the origin.
+fn only_what_a_definer_leaves(a: &Arena) -> Result<()> {
+    table(a, "cs_left", "cs.tenant")?;
+    a.run(
+        1,
+        "CREATE ROLE cs_caller; GRANT ALL ON cs_left TO cs_caller;
+         CREATE FUNCTION cs_works(n int, leaves text) RETURNS int SECURITY DEFINER LANGUAGE plpgsql AS $$ BEGIN
+           PERFORM set_config('cs.tenant', 'secret', true); PERFORM 1 / n;
+           leaves := set_config('cs.tenant', leaves, true); RETURN n; END $$;
+         CREATE FUNCTION cs_tries(n int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+           BEGIN PERFORM cs_works(0, ''); EXCEPTION WHEN division_by_zero THEN END;
+           INSERT INTO cs_left VALUES (n); RETURN n + 1; END $$",
+    )?;
+    for (role, call) in
+        [("cs_caller", "cs_tries(1)"), ("cs_caller", "cs_works(3, 'b')"), ("none", "cs_tries(4)")]
+    {
+        a.run(
+            2,
+            &format!("SET ROLE {role}; SET cs.tenant = 'a'; INSERT INTO cs_left SELECT {call}"),
+        )?;
+    }
+    expect(a, "cs_left", "a1 a2 b3 a4 a5")?;
+    remove(a, "cs_left")?;
+    a.run(1, "DROP ROLE cs_caller").map(drop)
 }

@@ -12,6 +12,7 @@ use pgrx::pg_sys::{self, CmdType, NodeTag};
 static mut PREVIOUS_START: pg_sys::ExecutorStart_hook_type = None;
 static mut PREVIOUS_END: pg_sys::ExecutorEnd_hook_type = None;
 static mut PREVIOUS_UTILITY: pg_sys::ProcessUtility_hook_type = None;
+static mut PREVIOUS_CALL: pg_sys::fmgr_hook_type = None;
 
 // Without a guard.
 unsafe extern "C-unwind" {
@@ -33,6 +34,8 @@ pub(crate) fn init() {
         pg_sys::ExecutorEnd_hook = Some(end);
         PREVIOUS_UTILITY = pg_sys::ProcessUtility_hook;
         pg_sys::ProcessUtility_hook = Some(utility);
+        PREVIOUS_CALL = pg_sys::fmgr_hook;
+        pg_sys::fmgr_hook = Some(call);
     }
 }
 
@@ -61,6 +64,28 @@ unsafe extern "C-unwind" fn end(desc: *mut pg_sys::QueryDesc) {
     if said::is_writing() {
         ended(desc.addr());
     }
+}
+
+/// The server tells of every call of a SECURITY DEFINER function, and of its end when the caller has his rights again.
+unsafe extern "C-unwind" fn call(
+    event: pg_sys::FmgrHookEventType::Type,
+    function: *mut pg_sys::FmgrInfo,
+    argument: *mut pg_sys::Datum,
+) {
+    // SAFETY: set once at load; the server's arguments.
+    unsafe {
+        if let Some(previous) = PREVIOUS_CALL {
+            previous(event, function, argument);
+        }
+    }
+    if event == pg_sys::FmgrHookEventType::FHET_END && said::is_writing() {
+        call_ended();
+    }
+}
+
+#[pgrx::pg_guard]
+extern "C-unwind" fn call_ended() {
+    said::call_ended();
 }
 
 next_hook::utility_hook!(utility, run_utility);

@@ -2,6 +2,7 @@
 
 use super::tables;
 use crate::pg::parse::bytes;
+use crate::pg::rights::User;
 use crate::pg::{compat, placeholders, session};
 use crate::transaction::statement_hooks;
 use crate::transaction::wal_records::LogRecord;
@@ -20,6 +21,22 @@ struct Running {
     writes_at: Option<i32>,
     /// What was said for its rows last.
     settings: Vec<Setting>,
+    /// Whether they may have changed since.
+    is_behind: bool,
+    /// As whom it runs.
+    role: pg_sys::Oid,
+}
+
+/// The key of a statement that rewrites a table; the others' are addresses.
+const REWRITE: usize = 0;
+
+impl Running {
+    /// Whether its functions could read the settings as they are now. What one with another role's rights sets is that
+    /// role's until it returns. A rewrite builds its indexes once, for all rows.
+    fn may_follow(&self) -> bool {
+        let now = User::current();
+        self.key != REWRITE && (now.role() == self.role || now.security_context() == 0)
+    }
 }
 
 struct Said {
@@ -35,6 +52,10 @@ struct Said {
 impl Said {
     const fn new(by: u32) -> Self {
         Self { by, any: false, last: Some(Vec::new()), running: Vec::new() }
+    }
+
+    fn writer(&mut self) -> Option<&mut Running> {
+        self.running.iter_mut().rfind(|one| one.writes_at.is_some())
     }
 }
 
@@ -73,15 +94,13 @@ pub(super) fn is_writing() -> bool {
 /// Before a statement whose rewritten rows travel: other nodes put them into the indexes one by one.
 pub(crate) fn before_rewrite() {
     if may_be_needed() {
-        say(current(i32::MAX));
+        begin(REWRITE, true);
     }
 }
 
 /// After such a one.
 pub(crate) fn after_rewrite() {
-    if has_said() {
-        say_for_writer(false);
-    }
+    end(REWRITE);
 }
 
 /// A statement begins that `writes` rows which need them, or else may change them within such a one.
@@ -94,11 +113,11 @@ pub(super) fn begin(key: usize, writes: bool) {
             next - 1
         }
     });
-    said(|said| {
-        said.running.push(Running { key, level: level(), writes_at, settings: Vec::new() })
-    });
+    let (role, settings) = (User::current().role(), writes_at.map(current).unwrap_or_default());
+    let running = Running { key, level: level(), writes_at, settings, is_behind: false, role };
+    said(|said| said.running.push(running));
     if writes {
-        say_for_writer(true);
+        say_for_writer(false);
     }
 }
 
@@ -114,16 +133,24 @@ pub(super) fn end(key: usize) {
     }
 }
 
-/// Says those of the innermost statement that writes, as they were or `anew`; none if there is none.
-fn say_for_writer(anew: bool) {
-    let writer = said(|said| {
-        let at = said.running.iter().rposition(|one| one.writes_at.is_some())?;
-        Some((at, said.running[at].writes_at?, said.running[at].settings.clone()))
+/// A function has returned that may have had its owner's rights: what it has left is for its caller's rows.
+pub(super) fn call_ended() {
+    if said(|said| said.writer().is_some_and(|writer| writer.is_behind)) {
+        say_for_writer(false);
+    }
+}
+
+/// Says those of the innermost statement that writes, which may `have_changed`; none if there is none.
+fn say_for_writer(have_changed: bool) {
+    let settings = said(|said| {
+        let writer = said.writer()?;
+        writer.is_behind |= have_changed;
+        if writer.is_behind && writer.may_follow() {
+            (writer.settings, writer.is_behind) = (current(writer.writes_at?), false);
+        }
+        Some(writer.settings.clone())
     });
-    let Some((at, level, before)) = writer else { return say(Vec::new()) };
-    let settings = if anew { current(level) } else { before };
-    said(|said| said.running[at].settings.clone_from(&settings));
-    say(settings);
+    say(settings.unwrap_or_default());
 }
 
 /// The current subtransaction is rolled back, with its messages and statements.
@@ -131,6 +158,10 @@ pub(crate) fn part_rolled_back() {
     let level = level();
     SAID.with_borrow_mut(|said| {
         said.running.retain(|one| one.level < level);
+        // The server takes its settings back only after this.
+        if let Some(writer) = said.writer() {
+            writer.is_behind = true;
+        }
         if said.any {
             said.last = None;
         }

@@ -16,7 +16,7 @@ thread_local! {
 }
 
 /// Whether what is temporary now goes with the running statement.
-pub(super) fn has_scratch() -> bool {
+fn has_scratch() -> bool {
     IS_THERE.get()
 }
 

@@ -88,6 +88,12 @@ pub fn local(first: &Gid) -> u32 {
     shmem::node(|state| state.users().get(first).map(|user| user.local)).unwrap_or_default()
 }
 
+/// If this is a second operation: the number of the user's transaction, whose rows its commit may show.
+pub fn ended_by(work: &Work) -> Option<u32> {
+    let Operation::Finish { first, .. } = work.operation else { return None };
+    Some(local(&first))
+}
+
 /// COMMIT PREPARED or ROLLBACK PREPARED of the user's transaction with this first operation.
 /// Nothing if somebody has ended it by hand.
 pub fn end_users(first: &Gid, decree: Decree) {

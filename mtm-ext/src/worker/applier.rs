@@ -383,7 +383,9 @@ fn apply(
     };
     // Readers parse what they read before they can wait for a change of the schema.
     let reach = if schema_changed || work.is_some() { Reach::ALL } else { applier.reach() };
-    let may = may_prepare(gid, keep.is_some(), reach);
+    let number = work.as_ref().and_then(crate::user_two_phase::ended_by);
+    let number = number.or_else(|| xact::full_xid().map(|xid| xid.short()));
+    let may = may_prepare(gid, keep.is_some(), number.map(|number| (number, reach)));
     match (keep, work) {
         _ if !may => {}
         (Some(rows), _) => open_transactions::promise(gid, rows, notifications),
@@ -483,14 +485,13 @@ pub fn apply_all(applier: &mut Applier, gid: &Gid, rows: Rows<'_>, ddl: &mut dyn
 }
 
 /// Whether the transaction may still be prepared.
-fn may_prepare(gid: &Gid, keep: bool, reach: Reach) -> bool {
+fn may_prepare(gid: &Gid, keep: bool, changes: Option<(u32, Reach)>) -> bool {
     // The promise will be behind this.
     let from = if keep { wal::inserted().0 } else { 0 };
-    let number = xact::full_xid().map(|xid| xid.short());
     let note = |state: &mut NodeState| {
         if let Some(note) = state.notes.get_mut(gid) {
             note.open = from;
-            note.changes = number.map(|number| (number, reach));
+            note.changes = changes;
         }
     };
     machine::feed_after(Input::TryPrepare(*gid), note).contains(&Effect::WritePrepare(*gid))

@@ -21,6 +21,7 @@ pub mod statement_hooks;
 pub mod statement_retry;
 pub mod subscription_progress;
 pub mod upserts;
+mod values_lists;
 pub mod wal_records;
 pub mod write_locks;
 pub mod writes_past_cluster;

@@ -5,7 +5,7 @@
 //! was. It is only a shortcut for "ended before", so an older one is as right, and the heap in which the server
 //! orders snapshots by it stays in order.
 
-use super::statement_hooks;
+use super::{statement_hooks, values_lists};
 use crate::pg::parse::{look_up, written_relations};
 use crate::pg::{callbacks, shmem, sqlrun};
 use crate::rows::keys;
@@ -87,9 +87,32 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
         }
         PREVIOUS.unwrap_or(server::standard_ExecutorStart)(desc, flags);
         if is_first {
-            (*(*desc).snapshot).snapXactCompletionCount = USED;
+            let was = core::mem::replace(&mut (*(*desc).snapshot).snapXactCompletionCount, USED);
+            if was == BEGINS && has_news() {
+                before_first_row(desc);
+            }
         }
     }
+}
+
+/// Whether something was promised since this process looked last. If not, its snapshot is younger than all promises.
+fn has_news() -> bool {
+    shmem::header().promises.load(Ordering::Acquire) != KNOWN.get()
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn before_first_row(desc: *mut pg_sys::QueryDesc) {
+    // SAFETY: a query that has been started, and is the first with its snapshot.
+    unsafe {
+        if values_lists::call(&*desc, may_read) {
+            bring_up_to_date((*desc).snapshot, false, || Reach::ALL);
+        }
+    }
+}
+
+/// Whether a function that the plan does not name may read tables. A user's then belongs to the check of a domain.
+fn may_read(function: pg_sys::Oid) -> bool {
+    function.to_u32() >= pg_sys::FirstNormalObjectId || READERS.contains(&function.to_u32())
 }
 
 /// Returns whether the query may yet have to wait for more tables, by the functions that it prepares.
@@ -155,8 +178,7 @@ pub(crate) fn before_function(function: pg_sys::Oid) {
             before(pg_sys::GetActiveSnapshot(), true, || Reach::ALL);
         } else if pg_sys::ActiveSnapshotSet()
             && (*pg_sys::GetActiveSnapshot()).snapXactCompletionCount == BEGINS
-            // A user's that is not in the plan belongs to the check of a domain.
-            && (function.to_u32() >= pg_sys::FirstNormalObjectId || READERS.contains(&function.to_u32()))
+            && may_read(function)
         {
             (*pg_sys::GetActiveSnapshot()).snapXactCompletionCount = USED;
             bring_up_to_date(pg_sys::GetActiveSnapshot(), false, || Reach::ALL);
@@ -198,9 +220,7 @@ unsafe fn before(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl FnOnce() ->
 unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl FnOnce() -> Reach) {
     // SAFETY: the caller's promise.
     unsafe {
-        // Nothing was promised since this process looked last: its snapshot is younger than that.
-        let promises = shmem::header().promises.load(Ordering::Acquire);
-        if promises == KNOWN.get()
+        if !has_news()
             || sqlrun::is_own()
             || !statement_hooks::serves_client()
             || pg_sys::IsInParallelMode()

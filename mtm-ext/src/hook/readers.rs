@@ -2,7 +2,7 @@
 //! (specs/adr/0123). What that is says [`mtm_node::Node::promised`].
 
 use super::access;
-use crate::pg::callbacks::{About, Waited};
+use crate::pg::callbacks::{About, IsSafe, Waited};
 use crate::pg::shmem::{self, Backend, NodeState};
 use crate::pg::{proc, session, xact};
 use crate::{identity, machine};
@@ -38,7 +38,7 @@ struct Look {
 }
 
 /// Something is about to read these `rows`. `take` takes the snapshot together with the list of what is promised.
-pub fn await_promised(rows: Reach, take: &mut dyn FnMut()) -> Option<Waited> {
+pub fn await_promised(rows: Reach, take: &mut dyn FnMut(), is_safe: IsSafe<'_>) -> Option<Waited> {
     let header = shmem::header();
     if header.me().is_none()
         || xact::my_database() != header.database.load(Ordering::Relaxed)
@@ -49,7 +49,7 @@ pub fn await_promised(rows: Reach, take: &mut dyn FnMut()) -> Option<Waited> {
     }
     // Nothing is left of what was promised, and nothing comes while the snapshot is taken: no lock is needed.
     let promises = header.promises.load(Ordering::Acquire);
-    if header.settled.load(Ordering::Acquire) == promises {
+    if is_safe.is_none() && header.settled.load(Ordering::Acquire) == promises {
         take();
         if header.promises.load(Ordering::Acquire) == promises {
             return Some(Waited { numbers: Vec::new(), known: Some(promises) });
@@ -67,6 +67,17 @@ pub fn await_promised(rows: Reach, take: &mut dyn FnMut()) -> Option<Waited> {
             take();
             look
         });
+        if let Some(is_safe) = is_safe {
+            proc::check_interrupts();
+            // This node's own may be serializable, and must not be added to a snapshot that is safe without them.
+            if look.awaited.iter().any(|(awaited, _)| matches!(awaited, Awaited::Hidden(..))) {
+                wait(&look);
+                continue;
+            }
+            if !is_safe() {
+                continue;
+            }
+        }
         let passed = !look.awaited.is_empty() && wait(&look);
         let numbers: Option<Vec<u32>> = look.awaited.iter().map(|(_, number)| *number).collect();
         if let Some(numbers) = numbers {

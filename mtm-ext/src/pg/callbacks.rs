@@ -23,7 +23,7 @@ pub struct Callbacks {
     pub writes: fn(),
     /// Something is about to read these rows: waits for what this node has promised to commit there. Takes
     /// the snapshot together with the list of that. `None`, and no snapshot, if nothing waits here.
-    pub await_promised: fn(mtm_node::reach::Reach, &mut dyn FnMut()) -> Option<Waited>,
+    pub await_promised: fn(mtm_node::reach::Reach, &mut dyn FnMut(), IsSafe<'_>) -> Option<Waited>,
     /// A COMMIT begins: the transaction's number, if others have to agree to it.
     pub begins: fn() -> Option<LocalXid>,
     /// Nothing but the commit record is left to do.
@@ -141,3 +141,6 @@ pub struct Waited {
     /// So many promises had been given, and nothing is left of them.
     pub known: Option<u64>,
 }
+
+/// For a `DEFERRABLE` reader: waits until it is known whether the snapshot that was just taken can be kept.
+pub type IsSafe<'a> = Option<&'a dyn Fn() -> bool>;

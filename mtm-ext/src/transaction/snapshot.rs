@@ -9,7 +9,7 @@ use super::{statement_hooks, values_lists};
 use crate::pg::parse::{look_up, written_relations};
 use crate::pg::{callbacks, shmem, sqlrun};
 use crate::rows::keys;
-use core::cell::Cell;
+use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int};
 use core::sync::atomic::Ordering;
 use mtm_node::reach::Reach;
@@ -232,17 +232,26 @@ unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl F
         if rows == Reach::NONE {
             return;
         }
-        // The server itself waits for a snapshot that is safe: not under a lock.
-        let later = keeps && pg_sys::XactDeferrable && pg_sys::XactReadOnly;
-        let mut fresh = None;
-        let mut take = || fresh = (!later).then(|| latest(keeps));
-        let Some(waited) = (callbacks::callbacks().await_promised)(rows, &mut take) else {
+        // The server itself waits for a snapshot that is safe: not under a lock. It counts if it is the one that was
+        // taken with the list of what is promised.
+        let defers = keeps && is_serializable() && pg_sys::XactDeferrable && pg_sys::XactReadOnly;
+        let fresh = RefCell::new(None);
+        let mut take = || *fresh.borrow_mut() = Some(latest(keeps && !defers));
+        let is_safe = || {
+            let (safe, ..) = latest(true);
+            fresh.borrow().as_ref().is_some_and(|(taken, ..)| {
+                // Below the same end transactions can only have ended.
+                (safe.end, safe.running.len()) == (taken.end, taken.running.len())
+            })
+        };
+        let is_safe = defers.then_some::<&dyn Fn() -> bool>(&is_safe);
+        let waited = (callbacks::callbacks().await_promised)(rows, &mut take, is_safe);
+        let Some((waited, (mut contents, mut overflowed, next))) = waited.zip(fresh.take()) else {
             return;
         };
         if let Some(known) = waited.known {
             KNOWN.set(known);
         }
-        let (mut contents, mut overflowed, next) = fresh.unwrap_or_else(|| latest(keeps));
         let mut ended = waited.numbers;
         ended.retain(|xid| is_committed(*xid));
         if !ended.is_empty() {
@@ -265,6 +274,11 @@ unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl F
     }
 }
 
+fn is_serializable() -> bool {
+    // SAFETY: a variable of this process' transaction.
+    unsafe { pg_sys::XactIsoLevel == pg_sys::XACT_SERIALIZABLE as c_int }
+}
+
 /// Whether whoever looks sees what the transaction has written. One that still runs must never be shown: the
 /// server would take it for rolled back.
 fn is_committed(xid: u32) -> bool {
@@ -281,8 +295,7 @@ unsafe fn latest(keeps: bool) -> (Contents, bool, u32) {
     unsafe {
         let next = pg_sys::ReadNextTransactionId().into_inner();
         pg_sys::InvalidateCatalogSnapshot();
-        let serializable = keeps && pg_sys::XactIsoLevel == pg_sys::XACT_SERIALIZABLE as c_int;
-        let fresh = match serializable {
+        let fresh = match keeps && is_serializable() {
             true => begin_again(),
             false => pg_sys::GetLatestSnapshot(),
         };

@@ -7,8 +7,6 @@ use crate::server::DATABASE;
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
 checks!("fresh_reads":
@@ -23,6 +21,8 @@ checks!("fresh_reads":
     stable_functions,
     queries_given_as_text,
     checks_of_domains,
+    lists_of_values,
+    commits_of_prepared_transactions,
     validated_constraints,
     locks_without_waiting,
     cursors,
@@ -37,15 +37,11 @@ checks!("fresh_reads":
     nobody_waits_for_what_is_not_decided,
     nobody_waits_for_paused_commits,
     only_readers_of_its_keys_wait,
-    no_effect_without_its_cause,
 );
 
 /// So often each kind of statement reads right after a commit elsewhere. If nobody waits, about one in five is
 /// too early.
 const ROUNDS: i32 = 50;
-
-/// At most so long a process is stopped: well below the time after which its node is left out.
-const STANDS_STILL: Duration = Duration::from_millis(700);
 
 /// Commits on node 1, and reads on node 2 as soon as that is acknowledged.
 fn fresh(a: &Arena, table: &str, read: impl Fn(&Session, i32) -> Result<String>) -> Result<()> {
@@ -166,6 +162,39 @@ fn checks_of_domains(a: &Arena) -> Result<()> {
          CREATE DOMAIN fr_known AS int CHECK (VALUE = fr_code())",
     )?;
     fresh(a, "fr_codes", |on, v| Ok(on.one(&format!("SELECT {v}::fr_known"))?))
+}
+
+/// The server prepares the functions of each row only when it gets there.
+fn lists_of_values(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE FUNCTION fr_last() RETURNS int LANGUAGE plpgsql STABLE AS 'BEGIN RETURN v FROM fr_listed; END';
+         CREATE DOMAIN fr_newest AS int CHECK (VALUE = fr_last())",
+    )?;
+    fresh(a, "fr_listed", |on, v| {
+        Ok(on.one(&format!(
+            "SELECT (SELECT max(v) FROM (VALUES (0), ({v}::fr_newest)) AS list(v))"
+        ))?)
+    })?;
+    let text = "substring(table_to_xml('fr_listed_xml', true, true, '')::text, '<v>(.*)</v>')";
+    fresh(a, "fr_listed_xml", |on, _| Ok(on.one(&format!("VALUES (''), ({text}) OFFSET 1"))?))
+}
+
+/// The rows are not those of the transaction that is promised. Its client waits for nobody here, like one who has only
+/// read them.
+fn commits_of_prepared_transactions(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE fr_second(id int PRIMARY KEY)")?;
+    let (writer, reader) = (a.on(1)?, a.on(2)?);
+    writer.run("SET multimaster.wait_peer_commits = off")?;
+    for id in 1..=ROUNDS {
+        writer.run(&format!(
+            "BEGIN; INSERT INTO fr_second VALUES ({id}); PREPARE TRANSACTION 'fr_{id}'"
+        ))?;
+        writer.run(&format!("COMMIT PREPARED 'fr_{id}'"))?;
+        let found = reader.one("SELECT count(*) FROM fr_second")?;
+        ensure!(found == id.to_string(), "found {found} rows of {id}");
+    }
+    Ok(())
 }
 
 /// That keeps no writer out, and reads without a query.
@@ -460,72 +489,4 @@ fn nobody_waits_for_paused_commits(a: &Arena) -> Result<()> {
         }
     }
     anyhow::bail!("readers are answered when commits go on")
-}
-
-/// A process of node 3 stands still between its promise and the commit. Node 2 sees that commit and builds on it:
-/// node 3 shows both or none.
-fn no_effect_without_its_cause(a: &Arena) -> Result<()> {
-    a.run(1, "CREATE TABLE fr_cause(k text PRIMARY KEY, v int)")?;
-    a.run(1, "INSERT INTO fr_cause VALUES ('x', 0), ('y', 0)")?;
-    let (one, two, three, look) = (a.on(1)?, a.on(2)?, a.on(3)?, a.on(3)?);
-    let both =
-        "SELECT (SELECT v FROM fr_cause WHERE k = 'y'), (SELECT v FROM fr_cause WHERE k = 'x')";
-    let mut met = 0;
-    for round in 1..=400 {
-        let x = format!("UPDATE fr_cause SET v = {round} WHERE k = 'x'");
-        let caught = std::thread::scope(|scope| {
-            let cause = scope.spawn(|| one.run(&x));
-            let working = "SELECT pid FROM pg_stat_activity \
-                           WHERE backend_xid IS NOT NULL AND backend_type LIKE 'mtm%'";
-            let mut stopped = Vec::new();
-            while stopped.is_empty() && !cause.is_finished() {
-                for row in look.run(working)? {
-                    let pid = row[0].as_deref().context("a pid")?.parse().map(Pid::from_raw)?;
-                    kill(pid, Signal::SIGSTOP)?;
-                    stopped.push(pid);
-                }
-            }
-            // One that was stopped with a lock of the server keeps everybody waiting.
-            let (stands_still, over) = std::sync::mpsc::channel::<()>();
-            let at_most = stopped.clone();
-            scope.spawn(move || {
-                let _ = over.recv_timeout(STANDS_STILL);
-                at_most.iter().try_for_each(|pid| kill(*pid, Signal::SIGCONT))
-            });
-            let read = || -> Result<Option<String>> {
-                // Decided, so node 3 has promised it.
-                let seen = two.one("SELECT v FROM fr_cause WHERE k = 'x'")?;
-                if stopped.is_empty() || seen != round.to_string() {
-                    return Ok(None);
-                }
-                two.run(&format!("UPDATE fr_cause SET v = {round} WHERE k = 'y'"))?;
-                let reader = three.backend()?;
-                let effect = scope.spawn(|| three.run(both));
-                let waits =
-                    format!("SELECT wait_event_type FROM pg_stat_activity WHERE pid = {reader}");
-                until("the reader waits or is answered", Duration::from_secs(20), || {
-                    let waits = a.ask(3, &waits)? == "Extension";
-                    Ok((waits || effect.is_finished()).then_some(()))
-                })?;
-                stopped.iter().try_for_each(|pid| kill(*pid, Signal::SIGCONT))?;
-                let found =
-                    effect.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-                Ok(Some(super::arena::flat(&found)))
-            };
-            let found = read();
-            drop(stands_still);
-            cause.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-            found
-        })?;
-        if let Some(found) = caught {
-            met += 1;
-            let expected = format!("{round},{round}");
-            ensure!(found == expected, "after {round} node 3 shows y and x as {found}");
-        }
-        if met == 5 {
-            return Ok(());
-        }
-    }
-    ensure!(met > 0, "no process was caught between its promise and the commit");
-    Ok(())
 }

@@ -14,6 +14,7 @@ mod balancing;
 mod beside;
 mod callers;
 mod catalogs;
+mod causes;
 mod changed_names;
 mod checking;
 mod chosen;
@@ -237,6 +238,7 @@ const GROUPS: &[&[Check]] = &[
     table_locks::CHECKS,
     advisory::CHECKS,
     fresh_reads::CHECKS,
+    causes::CHECKS,
     waits::CHECKS,
     standstill::CHECKS,
     schema_waits::CHECKS,

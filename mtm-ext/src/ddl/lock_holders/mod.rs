@@ -79,7 +79,7 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
         tables.all.iter().filter(|one| nowait || one.mode < pg_sys::ShareLock.cast_signed());
     let passed = passed.fold(0, |all, table| all | Reach::table(table.oid.to_u32()));
     if passed != 0 {
-        (callbacks().await_promised)(Reach::of_tables(passed), &mut || ());
+        (callbacks().await_promised)(Reach::of_tables(passed), &mut || (), None);
     }
     // What is done CONCURRENTLY takes its locks on each node itself.
     if locker::is_on() && !tables.are_beside_writers {

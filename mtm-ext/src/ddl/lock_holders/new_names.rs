@@ -40,7 +40,7 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
     }
     // Who had the name may be committed on its node only, and would appear here in the middle of the statement.
     let schema_changes = Reach::of_tables(Reach::table(pg_sys::RelationRelationId.to_u32()));
-    (callbacks().await_promised)(schema_changes, &mut || ());
+    (callbacks().await_promised)(schema_changes, &mut || (), None);
     if name.is_taken() {
         (callbacks().free_rows)(had);
     }

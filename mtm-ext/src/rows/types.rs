@@ -179,6 +179,10 @@ pub(super) unsafe fn has_many_forms(column: &pg_sys::FormData_pg_attribute) -> b
     unsafe {
         let base = pg_sys::getBaseType(column.atttypid);
         match pg_sys::get_typtype(base) as u8 {
+            // The order of their parts, and what fills the gaps, depend on the function that has made them.
+            _ if matches!(base, pg_sys::TSQUERYOID | pg_sys::TSVECTOROID | pg_sys::JSONPATHOID) => {
+                true
+            }
             pg_sys::TYPTYPE_BASE => {
                 // Extensions' types travel as text, which need not give the same bytes again.
                 !is_built_in(base) || pg_sys::get_element_type(base) != pg_sys::InvalidOid

@@ -2,14 +2,15 @@
 //!
 //! Of `xml` it leaves out the declaration and a line break at the beginning. That is stored as a text is, and read without a
 //! change: only the writing is done here. A `timetz` can have an offset of 100 hours, which is read as one hour: it is refused.
+//! A `tsquery` loses parentheses.
 
-use super::{composite, nested_types, types};
+use super::{composite, nested_types, tsquery_text, types};
 use crate::pg::ranges;
 use core::ffi::CStr;
 use pgrx::pg_sys::{self, Datum, Oid, StringInfo};
 
 /// These types.
-pub(super) const INEXACT: [Oid; 2] = [pg_sys::XMLOID, pg_sys::TIMETZOID];
+pub(super) const INEXACT: [Oid; 3] = [pg_sys::XMLOID, pg_sys::TIMETZOID, pg_sys::TSQUERYOID];
 
 /// Whether one of `wanted` is within values of this type. `fields` has the types of a composite's.
 ///
@@ -63,7 +64,8 @@ pub(super) unsafe fn text<'a>(of: Oid, value: Datum) -> &'a CStr {
             pg_sys::TYPTYPE_MULTIRANGE => multirange,
             _ if of == pg_sys::XMLOID => return types::text(pg_sys::TEXTOID, value),
             _ if of == pg_sys::TIMETZOID => return time(value),
-            _ if matches!(of, pg_sys::XMLARRAYOID | pg_sys::TIMETZARRAYOID)
+            _ if of == pg_sys::TSQUERYOID => search,
+            _ if INEXACT.contains(&pg_sys::get_element_type(of))
                 || !types::is_built_in(pg_sys::get_element_type(of)) =>
             {
                 return array(of, value);
@@ -89,6 +91,13 @@ unsafe fn time<'a>(value: Datum) -> &'a CStr {
         }
         types::text(pg_sys::TIMETZOID, value)
     }
+}
+
+/// # Safety
+/// As [`text`], of a `tsquery`.
+unsafe fn search(out: StringInfo, _of: Oid, value: *mut pg_sys::varlena) {
+    // SAFETY: the caller's promise.
+    unsafe { append(out, &tsquery_text::text(value.into())) }
 }
 
 /// # Safety

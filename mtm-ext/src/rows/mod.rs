@@ -49,6 +49,7 @@ mod structure;
 mod target;
 mod trees;
 mod truncate;
+mod tsquery_text;
 mod type_modifiers;
 mod types;
 pub mod unidentified;

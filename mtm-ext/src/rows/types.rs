@@ -109,8 +109,10 @@ pub(super) unsafe fn goes_binary(typid: Oid, stamp: &mut Stamp, depth: u32) -> b
     if !is_built_in(typid) {
         stamp.depends_on_types();
     }
-    // PostgreSQL does not take an empty vector in the form that it gives.
-    if depth > 8 || matches!(typid, pg_sys::INT2VECTOROID | pg_sys::OIDVECTOROID) {
+    // PostgreSQL does not take an empty vector in the form that it gives, nor in every version an empty query.
+    if depth > 8
+        || matches!(typid, pg_sys::INT2VECTOROID | pg_sys::OIDVECTOROID | pg_sys::TSQUERYOID)
+    {
         return false;
     }
     // SAFETY: catalog lookups, allowed by the caller's promise.

@@ -122,7 +122,7 @@ fn explain(refusals: &Refusals) -> String {
         Ok(()) => "look for the cause in its log",
     };
     format!(
-        "it refused {} transactions in a row that the others could prepare: {} (SQLSTATE \
+        "it refused {} transactions of other nodes in a row: {} (SQLSTATE \
          {sqlstate}); {what}; it tries to come back by itself",
         refusals.in_a_row,
         kind(sqlstate)

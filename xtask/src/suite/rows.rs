@@ -29,6 +29,7 @@ checks!("rows":
     xml_within_other_values_stays_as_it_is,
     search_queries_keep_their_shape,
     computed_values_find_their_rows,
+    no_value_makes_a_node_leave,
 );
 
 /// Column definitions and values; updated afterwards through a key of another type.
@@ -495,4 +496,28 @@ fn computed_values_find_their_rows(a: &Arena) -> Result<()> {
         a.expect(&format!("SELECT n FROM r_made{at}"), "3")?;
     }
     Ok(())
+}
+
+/// The server can compute values that it refuses to read with an internal error. Which ones depends on its version, so
+/// one is made by hand: its positions are out of order.
+fn no_value_makes_a_node_leave(a: &Arena) -> Result<()> {
+    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+        return Ok(());
+    }
+    let session = a.on(1)?;
+    session.run(
+        "CREATE TABLE r_unread(v tsvector); CREATE CAST (bytea AS tsvector) WITHOUT FUNCTION",
+    )?;
+    session.run(
+        r"CREATE TEMP TABLE r_odd AS SELECT '\x01000000050000006161020002000100'::bytea::tsvector",
+    )?;
+    session.run("DROP CAST (bytea AS tsvector)")?;
+    let generation = "SELECT gen_num FROM mtm.status()";
+    let (before, begun) = (a.same(generation)?, std::time::Instant::now());
+    // A node that is at fault leaves when it has refused for a second.
+    while begun.elapsed().as_secs() < 3 {
+        let refused = session.refused("INSERT INTO r_unread TABLE r_odd")?;
+        ensure!(refused.state == "XX000", "{refused}");
+    }
+    a.expect(generation, &before)
 }

@@ -21,15 +21,16 @@ pub(super) unsafe fn check_meaning(stmt: *mut pg_sys::Node, text: &[u8]) {
     let c = c_text(text);
     // SAFETY: a utility statement; the text lives longer than the trees are used.
     let same = unsafe {
+        // A table travels without its query.
+        let kind = || (*stmt.cast::<pg_sys::CreateTableAsStmt>()).objtype;
+        if tag(stmt) == NodeTag::T_CreateTableAsStmt && kind() == pg_sys::ObjectType::OBJECT_TABLE {
+            return;
+        }
         // What is written anew from the tree, or not known at all, is looked at later.
         let Some(raw) = parse_one(&c).filter(|_| passwords::text(stmt).is_none()) else { return };
         let read = match tag(stmt) {
-            // Its query is analysed, and a table travels without it.
+            // Its query is analysed.
             NodeTag::T_CreateTableAsStmt => {
-                let create = stmt.cast::<pg_sys::CreateTableAsStmt>();
-                if (*create).objtype == pg_sys::ObjectType::OBJECT_TABLE {
-                    return;
-                }
                 let none = core::ptr::null_mut();
                 let text = c.as_ptr();
                 let query =

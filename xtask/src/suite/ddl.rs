@@ -350,7 +350,7 @@ fn no_text_is_read_in_two_ways(a: &Arena) -> Result<()> {
         a.expect("SELECT length(s) FROM d_two_ways", "4")?;
         a.run(1, "DROP MATERIALIZED VIEW d_two_ways")?;
     }
-    Ok(())
+    a.run(1, r"EXPLAIN ANALYZE SELECT 1 AS created, E'\n' AS s INTO d_two_ways").map(drop)
 }
 
 /// In the words of the server's own check of a foreign key, which peers skip.

@@ -14,11 +14,12 @@ use pgrx::pg_sys::{self, NodeTag};
 impl Announcement {
     /// Returns what is left to say after the statement.
     pub(super) fn write(self) -> Captured {
-        let left = if self.has_end() { Captured::End } else { Captured::Nothing };
+        let mut left = if self.has_end() { Captured::End } else { Captured::Nothing };
         mark_replicable();
         self.lists.iter().for_each(|list| log(list));
         if self.statement.rows == Rows::WithRewritten {
             crate::rows::custom_settings::before_rewrite();
+            left = Captured::Rewritten;
         }
         emit(&Message::Statement(self.statement));
         left

@@ -210,7 +210,8 @@ pub(crate) fn after(captured: Captured) {
         | Captured::Skipped
         | Captured::Temporary(_)
         | Captured::Here => {}
-        Captured::End => {
+        Captured::End => emit(&Message::End),
+        Captured::Rewritten => {
             emit(&Message::End);
             crate::rows::custom_settings::after_rewrite();
         }

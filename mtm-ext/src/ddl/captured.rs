@@ -43,6 +43,8 @@ pub(crate) enum Captured {
     Pending(Box<Announcement>),
     /// That it has ended.
     End,
+    /// The same of one whose rewritten rows travel.
+    Rewritten,
     /// That the rows of the table that it makes stay here: the other nodes do not have it.
     Here,
     /// It was about temporary objects when it was looked at, and about these, which need such ones.
@@ -65,7 +67,7 @@ impl Captured {
     pub(super) fn has_end(&self) -> Option<bool> {
         match self {
             Self::Nothing => Some(false),
-            Self::End => Some(true),
+            Self::End | Self::Rewritten => Some(true),
             Self::Pending(announcement) => Some(announcement.has_end()),
             _ => None,
         }

@@ -516,7 +516,10 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     let is_of_all = unsafe { tag(stmt) } == NodeTag::T_ReassignOwnedStmt;
     let is_common = match &running.captured {
         Some(captured) => {
-            matches!(captured, Captured::Nothing | Captured::End | Captured::Concurrently)
+            matches!(
+                captured,
+                Captured::Nothing | Captured::End | Captured::Rewritten | Captured::Concurrently
+            )
         }
         None => applying::execution() == applying::Execution::Schema && !running.is_part,
     };

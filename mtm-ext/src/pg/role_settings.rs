@@ -57,7 +57,11 @@ pub fn stored(role: Oid, name: &[u8]) -> Option<Value> {
 }
 
 fn stored_at(database: Oid, role: Oid, name: &[u8]) -> Option<Vec<u8>> {
-    entries(database, role).iter().find_map(|entry| {
+    value_in(&entries(database, role), name)
+}
+
+fn value_in(entries: &Entries, name: &[u8]) -> Option<Vec<u8>> {
+    entries.iter().find_map(|entry| {
         let (its_name, value) = entry.split_at_checked(name.len())?;
         value.strip_prefix(b"=").filter(|_| its_name.eq_ignore_ascii_case(name)).map(<[u8]>::to_vec)
     })
@@ -191,10 +195,14 @@ pub fn changes() -> u64 {
     CHANGES.get()
 }
 
-/// In a process of the nodes: the `search_path` of a new session whose role has none. Inside a transaction.
+/// The `search_path` of a new session whose role has none, as [`follow_database`] has seen it. Not a newer one: what is
+/// checked before a call must be the path that was set for it.
 pub fn path_of_database() -> Vec<u8> {
-    stored(pg_sys::InvalidOid, b"search_path")
-        .map_or_else(|| PATH_OF_SERVER.with_borrow(Clone::clone), |(path, _)| path)
+    FOLLOWED
+        .with_borrow(|all| {
+            all.iter().flatten().find_map(|entries| value_in(entries, b"search_path"))
+        })
+        .unwrap_or_else(|| PATH_OF_SERVER.with_borrow(Clone::clone))
 }
 
 /// Gives a setting the value that a new session of a role without settings of its own would have.

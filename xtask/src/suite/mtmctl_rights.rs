@@ -32,6 +32,7 @@ checks!("mtmctl_rights":
     default_privileges_open_nothing,
     views_without_data_stay_so,
     rows_without_a_key_are_found_again,
+    no_view_is_filled_for_another_role,
 );
 
 /// Tells the server's log when it has a superuser's rights, or can get them.
@@ -602,6 +603,26 @@ fn rows_without_a_key_are_found_again(a: &Arena) -> Result<()> {
     owner.run("UPDATE ctl_usual SET id = 2")?;
     old.moves(&new, &["--switch"], true, &["the database has moved"])?;
     ensure!(new.owner()?.one("SELECT id FROM ctl_usual")? == "2", "the change has not arrived");
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// Its owner may not have published it yet, and has a view of his own that needs it.
+fn no_view_is_filled_for_another_role(a: &Arena) -> Result<()> {
+    let (old, new) = (Owned::new(a, "ctl-early-old")?, Owned::new(a, "ctl-early-new")?);
+    old.server.session(1)?.run(
+        "CREATE MATERIALIZED VIEW ctl_results AS SELECT 7 AS x; CREATE MATERIALIZED VIEW ctl_own AS TABLE ctl_results;
+         REFRESH MATERIALIZED VIEW ctl_results WITH NO DATA; GRANT SELECT ON ctl_results TO ctl_owner",
+    )?;
+    old.owner()?.run(
+        "CREATE VIEW ctl_turned AS SELECT 0 AS x; CREATE MATERIALIZED VIEW ctl_peek AS TABLE ctl_turned;
+         CREATE OR REPLACE VIEW ctl_turned AS TABLE ctl_results",
+    )?;
+    old.moves(&new, &["--switch"], false, &["ctl_peek", "has not been populated"])?;
+    let filled = new
+        .owner()?
+        .one("SELECT string_agg(matviewname, ' ') FROM pg_matviews WHERE ispopulated")?;
+    ensure!(filled == "ctl_own", "{filled}");
     old.server.destroy()?;
     new.server.destroy()
 }

@@ -8,21 +8,26 @@ use anyhow::{Context, Result, bail};
 
 /// The fields of [`View`], and whether it has data.
 const ALL: &str = "SELECT c.oid::regclass, c.relname, (SELECT NOT rolsuper FROM pg_roles WHERE oid = c.relowner), \
-     c.relispopulated FROM pg_class AS c WHERE c.relkind = 'm' ORDER BY c.oid";
+     c.relowner, c.relispopulated FROM pg_class AS c WHERE c.relkind = 'm' ORDER BY c.oid";
 
 const WITHOUT_DATA: &str =
     "SELECT oid::regclass FROM pg_class WHERE relkind = 'm' AND NOT relispopulated";
+
+const NO_DATA: &str = " WITH NO DATA";
 
 /// Policies and views may decide by `session_user` what the owner of `:view` gets.
 const AS_OWNER: &str = "SELECT set_config('session_authorization', pg_get_userbyid(relowner), false) \
      FROM pg_class WHERE oid = :'view'::regclass; ";
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy)]
 struct View<'a> {
     name: &'a str,
     /// As the server's messages have it.
     bare_name: &'a str,
     is_ordinary: bool,
+    owner: &'a str,
+    /// It has no data on the old side.
+    stays_empty: bool,
 }
 
 impl View<'_> {
@@ -46,43 +51,56 @@ pub(super) fn fill(sides: &Sides) -> Result<()> {
         trust::no_logins(&sides.new)?;
     }
     let empty = sides.old.ask(WITHOUT_DATA, &[])?.concat();
-    let (mut views, mut unfilled) = (Vec::new(), Vec::new());
+    let mut unfilled = Vec::new();
     for row in &all {
-        let [name, bare_name, ordinary, has_data] = &row[..] else { bail!("unexpected answer") };
-        let view = View { name, bare_name, is_ordinary: ordinary == "t" };
-        views.push(view);
-        unfilled.extend((has_data == "f").then_some(view));
+        let [name, bare_name, ordinary, owner, has_data] = &row[..] else {
+            bail!("unexpected answer")
+        };
+        let (is_ordinary, stays_empty) = (ordinary == "t", empty.contains(name));
+        let view = View { name, bare_name, is_ordinary, owner, stays_empty };
+        if stays_empty && has_data == "t" {
+            refresh(sides, view, NO_DATA)?;
+        }
+        unfilled.extend((stays_empty || has_data == "f").then_some(view));
     }
-    let stays_empty = |view: &View<'_>| empty.iter().any(|name| name == view.name);
-    while let Some(view) = unfilled.iter().copied().find(|view| !stays_empty(view)) {
-        fill_with_sources(sides, view, &mut unfilled, &mut Vec::new())?;
+    while let Some(at) = unfilled.iter().position(|view| !view.stays_empty) {
+        fill_with_sources(sides, unfilled.remove(at), &mut unfilled)?;
     }
-    views.retain(|view| stays_empty(view) && !unfilled.contains(view));
-    views.into_iter().try_for_each(|view| refresh(sides, view, " WITH NO DATA"))
+    Ok(())
 }
 
-/// No catalog says what functions read, but the error names the view that has no data yet. Each is `tried` once.
+/// No catalog says what functions read, but the error names the view that has no data yet. One that is to stay empty is
+/// filled for this one alone: its owner may not have published it.
 fn fill_with_sources<'a>(
     sides: &Sides,
     view: View<'a>,
     unfilled: &mut Vec<View<'a>>,
-    tried: &mut Vec<View<'a>>,
 ) -> Result<()> {
-    tried.push(view);
-    while let Err(mut error) = refresh(sides, view, "") {
-        let message = error.root_cause().to_string();
+    let may_fill = |source: &View<'_>| {
+        !source.stays_empty || sides.trusted || source.owner == view.owner || !view.is_ordinary
+    };
+    let (mut lent, mut failed) = (Vec::new(), Vec::new());
+    let mut outcome = refresh(sides, view, "");
+    while let Err(error) = &outcome {
         // Several schemas may have one of that name.
-        loop {
-            let is_source = |one: &&View<'_>| !tried.contains(one) && one.is_named_in(&message);
-            let Some(source) = unfilled.iter().find(is_source).copied() else { return Err(error) };
-            match fill_with_sources(sides, source, unfilled, tried) {
-                Ok(()) => break,
-                Err(cause) => error = cause.context(format!("{error:#}")),
+        let message = error.root_cause().to_string();
+        let is_source = |one: &View<'_>| one.is_named_in(&message) && may_fill(one);
+        let Some(at) = unfilled.iter().position(is_source) else { break };
+        let source = unfilled.remove(at);
+        match fill_with_sources(sides, source, unfilled) {
+            Ok(()) => {
+                lent.extend(source.stays_empty.then_some(source));
+                outcome = refresh(sides, view, "");
+            }
+            Err(cause) => {
+                failed.push(source);
+                outcome = outcome.context(format!("{cause:#}"));
             }
         }
     }
-    unfilled.retain(|one| *one != view);
-    Ok(())
+    lent.iter().try_for_each(|source| refresh(sides, *source, NO_DATA))?;
+    unfilled.extend(lent.into_iter().chain(failed));
+    outcome
 }
 
 fn refresh(sides: &Sides, View { name, is_ordinary, .. }: View<'_>, how: &str) -> Result<()> {

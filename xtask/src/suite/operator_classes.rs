@@ -151,7 +151,7 @@ fn health_names_their_owners(a: &Arena) -> Result<()> {
 /// The server keeps it for the life of a process, and workers outlive all sessions.
 fn no_worker_keeps_the_cast_of_a_key(a: &Arena) -> Result<()> {
     is_not_kept(a, "oc_key.e")?;
-    is_not_kept(a, "text")?;
+    is_not_kept(a, "json")?;
     // With the server's own casts, an equal key is still an unchanged one.
     a.run(
         1,

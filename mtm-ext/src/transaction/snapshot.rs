@@ -57,8 +57,9 @@ mod server {
 }
 
 thread_local! {
-    /// So many promises had been given when this process looked last, and nothing was left of them.
-    static KNOWN: Cell<u64> = const { Cell::new(0) };
+    /// So many promises had been given when this process looked last, and nothing was left of them; and when the client's
+    /// statement had begun.
+    static KNOWN: Cell<(u64, pg_sys::TimestampTz)> = const { Cell::new((0, 0)) };
     /// The transaction whose one snapshot stays as it is.
     static SETTLED: Cell<u32> = const { Cell::new(0) };
 }
@@ -95,9 +96,16 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
     }
 }
 
-/// Whether something was promised since this process looked last. If not, its snapshot is younger than all promises.
+/// Whether a snapshot may lack something that was promised. One of the statement that has looked last may be older than
+/// that look.
 fn has_news() -> bool {
-    shmem::header().promises.load(Ordering::Acquire) != KNOWN.get()
+    let (promises, statement) = KNOWN.get();
+    shmem::header().promises.load(Ordering::Acquire) != promises || statement == statement_start()
+}
+
+fn statement_start() -> pg_sys::TimestampTz {
+    // SAFETY: reads a variable of this process.
+    unsafe { pg_sys::GetCurrentStatementStartTimestamp() }
 }
 
 #[pgrx::pg_guard]
@@ -250,7 +258,7 @@ unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl F
             return;
         };
         if let Some(known) = waited.known {
-            KNOWN.set(known);
+            KNOWN.set((known, statement_start()));
         }
         let mut ended = waited.numbers;
         ended.retain(|xid| is_committed(*xid));

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 checks!("causes":
     no_effect_without_its_cause,
+    nor_in_an_older_snapshot_of_the_statement,
     nor_in_a_deferred_snapshot,
 );
 
@@ -88,21 +89,36 @@ fn has_its_snapshot(
     })
 }
 
-fn no_effect_without_its_cause(a: &Arena) -> Result<()> {
-    let (both, reader) = (table(a, "ca_plain")?, a.on(3)?);
+/// A reader of node 3 finds the newest x in each row of its answer.
+fn finds_cause(a: &Arena, table: &str, reader: &Session, query: &str) -> Result<()> {
     let pid = reader.backend()?;
     for _ in 0..ROUNDS {
         let found = std::thread::scope(|scope| {
-            let read = with_cause_behind(a, "ca_plain", || {
-                let read = scope.spawn(|| reader.run(&both));
+            let read = with_cause_behind(a, table, || {
+                let read = scope.spawn(|| reader.run(query));
                 has_its_snapshot(a, pid, || read.is_finished())?;
                 Ok(read)
             })?;
             anyhow::Ok(read.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
         })?;
-        a.expect(&both, &flat(&found))?;
+        let (found, x) = (flat(&found), a.same(&format!("SELECT v FROM {table} WHERE k = 'x'"))?);
+        ensure!(found.split(';').all(|value| value == x), "{query} shows {found} after {x}");
     }
     Ok(())
+}
+
+fn no_effect_without_its_cause(a: &Arena) -> Result<()> {
+    finds_cause(a, "ca_plain", &a.on(3)?, &table(a, "ca_plain")?)
+}
+
+/// A function has waited with a snapshot of its own, before that of the statement is used.
+fn nor_in_an_older_snapshot_of_the_statement(a: &Arena) -> Result<()> {
+    let (both, reader) = (table(a, "ca_older")?, a.on(3)?);
+    reader.run(
+        "CREATE FUNCTION ca_two() RETURNS int LANGUAGE plpgsql AS 'BEGIN PERFORM 1; RETURN 2; END'",
+    )?;
+    reader.run(&format!("PREPARE ca_older AS {both} LIMIT $1"))?;
+    finds_cause(a, "ca_older", &reader, "EXECUTE ca_older(ca_two())")
 }
 
 /// The server takes another one by itself, long after the statement began, if one turns out to be unsafe.

@@ -36,6 +36,13 @@ pub(crate) const READERS: [u32; 12] = [
     pg_sys::F_TS_REWRITE_TSQUERY_TEXT,
     pg_sys::F_PG_EXPORT_SNAPSHOT,
 ];
+/// Those that read a large object with it.
+const OF_LARGE_OBJECTS: [u32; 4] = [
+    pg_sys::F_LO_OPEN,
+    pg_sys::F_LO_GET_OID.to_u32(),
+    pg_sys::F_LO_GET_OID_INT8_INT4,
+    pg_sys::F_LO_EXPORT,
+];
 /// Any table.
 pub const ALL: u64 = u64::MAX;
 
@@ -120,7 +127,9 @@ unsafe extern "C-unwind" fn before_first_row(desc: *mut pg_sys::QueryDesc) {
 
 /// Whether a function that the plan does not name may read tables. A user's then belongs to the check of a domain.
 fn may_read(function: pg_sys::Oid) -> bool {
-    function.to_u32() >= pg_sys::FirstNormalObjectId || READERS.contains(&function.to_u32())
+    function.to_u32() >= pg_sys::FirstNormalObjectId
+        || READERS.contains(&function.to_u32())
+        || OF_LARGE_OBJECTS.contains(&function.to_u32())
 }
 
 /// Returns whether the query may yet have to wait for more tables, by the functions that it prepares.
@@ -179,11 +188,12 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
 pub(crate) fn before_function(function: pg_sys::Oid) {
     // SAFETY: variables of this process; the server holds the active snapshot.
     unsafe {
-        if statement_hooks::keeps_its_snapshot()
+        let keeps = statement_hooks::keeps_its_snapshot();
+        if (keeps || OF_LARGE_OBJECTS.contains(&function.to_u32()))
             && pg_sys::ActivePortal.is_null()
             && pg_sys::ActiveSnapshotSet()
         {
-            before(pg_sys::GetActiveSnapshot(), true, || Reach::ALL);
+            before(pg_sys::GetActiveSnapshot(), keeps, || Reach::ALL);
         } else if pg_sys::ActiveSnapshotSet()
             && (*pg_sys::GetActiveSnapshot()).snapXactCompletionCount == BEGINS
             && may_read(function)

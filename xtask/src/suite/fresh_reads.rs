@@ -2,7 +2,7 @@
 
 use super::arena::Arena;
 use super::checks;
-use crate::cluster::Kind;
+use crate::cluster::{Cluster, Kind};
 use crate::server::DATABASE;
 use crate::session::Session;
 use crate::wait::until;
@@ -390,6 +390,37 @@ fn nobody_waits_for_what_is_not_decided(a: &Arena) -> Result<()> {
 }
 
 /// Node 2 has promised a transaction whose origin stands still: for all it knows, its client has been told.
+/// It must change table `n`.
+fn while_promised(
+    cluster: &Cluster,
+    writer: &Session,
+    change: &str,
+    ask: impl FnOnce() -> Result<()> + Send,
+) -> Result<()> {
+    let holder = cluster.node(3)?.connect_as(DATABASE, "mtm_admin")?;
+    holder.run("BEGIN; SELECT FROM n FOR UPDATE")?;
+    let ask = || {
+        let reader = cluster.session(2)?;
+        let promised = "SELECT count(*) FROM mtm.undecided WHERE waits_for = 'the outcome'";
+        until("node 2 has promised it", Duration::from_secs(20), || {
+            Ok((reader.one(promised)? != "0").then_some(()))
+        })?;
+        cluster.node(1)?.freeze();
+        ask()
+    };
+    let (committed, asked) = Arena::both(
+        || writer.run(change),
+        || {
+            let asked = ask();
+            cluster.node(1)?.thaw();
+            holder.run("ROLLBACK")?;
+            asked
+        },
+    );
+    asked?;
+    Ok(committed.map(drop)?)
+}
+
 fn only_readers_of_its_keys_wait(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
@@ -402,18 +433,11 @@ fn only_readers_of_its_keys_wait(a: &Arena) -> Result<()> {
         "CREATE TABLE n (v int, id int PRIMARY KEY); INSERT INTO n SELECT 0, g FROM generate_series(1, 5) g;
          CREATE TABLE t (id varchar, part int, v int, PRIMARY KEY (part, id)); INSERT INTO t VALUES ('a', 1, 0), ('b', 1, 0)",
     )?;
-    let holder = cluster.node(3)?.connect_as(DATABASE, "mtm_admin")?;
-    holder.run("BEGIN; SELECT FROM n FOR UPDATE")?;
     reader.run("SET plan_cache_mode = force_generic_plan; SET multimaster.row_locks = off")?;
     let by_parameter = |id: i64| reader.integers("SELECT v FROM n WHERE id = $1::bigint", &[&id]);
     let change = "UPDATE n SET id = 6 WHERE id = 1; DELETE FROM n WHERE id = 2; INSERT INTO n VALUES (0, -7);
                   UPDATE t SET v = 1 WHERE id = 'a'";
     let ask = || {
-        let promised = "SELECT count(*) FROM mtm.undecided WHERE waits_for = 'the outcome'";
-        until("node 2 has promised it", Duration::from_secs(20), || {
-            Ok((reader.one(promised)? != "0").then_some(()))
-        })?;
-        cluster.node(1)?.freeze();
         for scans in [
             "SET enable_indexscan = off; SET enable_bitmapscan = off",
             "RESET enable_indexscan; SET enable_seqscan = off",
@@ -449,18 +473,18 @@ fn only_readers_of_its_keys_wait(a: &Arena) -> Result<()> {
         }
         anyhow::Ok(())
     };
-    let (committed, asked) = Arena::both(
-        || writer.run(change),
-        || {
-            let asked = ask();
-            cluster.node(1)?.thaw();
-            holder.run("ROLLBACK")?;
-            asked
-        },
-    );
-    asked?;
-    committed?;
-    drop((writer, reader, holder));
+    while_promised(&cluster, &writer, change, ask)?;
+    writer.run("SELECT lo_create(70000)")?;
+    while_promised(&cluster, &writer, "UPDATE n SET v = 2; SELECT lo_put(70000, 0, 'x')", || {
+        // The plan would list a constant among its tables.
+        for waits in ["lo_get((SELECT 70000))", "lo_open((SELECT 70000), 262144)"] {
+            let refused =
+                reader.refused(&format!("SET statement_timeout = '100ms'; SELECT {waits}"))?;
+            ensure!(refused.state == "57014", "{waits}: {refused}");
+        }
+        Ok(())
+    })?;
+    drop((writer, reader));
     cluster.destroy()
 }
 

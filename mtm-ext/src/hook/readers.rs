@@ -79,13 +79,22 @@ pub fn await_promised(rows: Reach, take: &mut dyn FnMut(), is_safe: IsSafe<'_>) 
             }
         }
         let passed = !look.awaited.is_empty() && wait(&look);
-        let numbers: Option<Vec<u32>> = look.awaited.iter().map(|(_, number)| *number).collect();
-        if let Some(numbers) = numbers {
+        let is_lost =
+            |(awaited, number): &(Awaited, Option<u32>)| number.is_none() && has_ended(*awaited);
+        if !look.awaited.iter().any(is_lost) {
+            let numbers = look.awaited.iter().filter_map(|(_, number)| *number).collect();
             let known = (!look.others && !passed).then_some(look.promises);
             return Some(Waited { numbers, known });
         }
         // There was no room to note a number: what was waited for is in a younger snapshot.
     }
+}
+
+/// A wait may be over before that.
+fn has_ended(awaited: Awaited) -> bool {
+    let mut left = vec![awaited];
+    shmem::node(|state| forget_ended(state, Instant(u64::MAX), &mut left));
+    left.is_empty()
 }
 
 fn look(state: &mut NodeState, rows: Reach) -> Look {

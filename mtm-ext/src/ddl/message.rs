@@ -1,6 +1,6 @@
 //! Logical messages.
 
-use crate::pg::catalog;
+use crate::pg::{catalog, rights};
 use crate::report;
 use crate::transaction::wal_records::LogRecord;
 use mtm_logrep::ddl::Message;
@@ -23,9 +23,15 @@ pub(crate) fn note_unchecked() {
     let role = unsafe { pg_sys::SessionReplicationRole };
     let off = role == pg_sys::SESSION_REPLICATION_ROLE_REPLICA as c_int;
     // Who applies works in that role and passes on what it was told.
-    if off && crate::pg::xact::is_ordinary_process() {
+    if off && crate::pg::xact::is_ordinary_process() && !is_lent() {
         log(&Message::Unchecked.encode());
     }
+}
+
+/// Whether the setting may be that of a function with more rights than its caller. The message counts for his rows, too.
+fn is_lent() -> bool {
+    let caller = rights::outer_role();
+    rights::User::current().role() != caller && !rights::is_superuser(caller)
 }
 
 /// Writes the bytes of a message about DDL into the log.

@@ -19,6 +19,7 @@ checks!("replica_role":
     no_write_is_done_by_half,
     autovacuum_writes_in_other_databases,
     but_not_on_a_server_that_may_become_a_node,
+    no_definer_switches_off_its_callers_checks,
 );
 
 fn no_rule_acts_for_a_write_that_is_left_out(a: &Arena) -> Result<()> {
@@ -191,4 +192,25 @@ fn is_analyzed(session: &Session, table: &str) -> Result<()> {
     });
     naptime("DEFAULT")?;
     came
+}
+
+/// Its setting ends with the call. The parent that peers lack stands for one that is deleted there meanwhile.
+fn no_definer_switches_off_its_callers_checks(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "rr_checked")?;
+    session
+        .run("CREATE TABLE p(k int PRIMARY KEY); CREATE TABLE c(k int PRIMARY KEY REFERENCES p)")?;
+    a.run(
+        1,
+        "CREATE FUNCTION rr_checked.maintains() RETURNS void SECURITY DEFINER SET session_replication_role = replica
+           LANGUAGE sql AS 'CREATE TABLE rr_checked.made()'",
+    )?;
+    super::failing::admin(a, 1)?.run("INSERT INTO rr_checked.p VALUES (1)")?;
+    let refused = session.refused("SELECT maintains(); INSERT INTO c VALUES (1)");
+    a.run(1, "DROP SCHEMA rr_checked CASCADE")?;
+    let refused = refused?;
+    ensure!(refused.state == "40001", "{refused}");
+    Ok(())
 }

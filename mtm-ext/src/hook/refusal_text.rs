@@ -19,6 +19,11 @@ const READS: &str = "SELECT bool_and(has_table_privilege(l.relation, 'SELECT') I
 
 /// Message and detail of an error, without the values in them if this role may not read them.
 pub(super) fn for_client(sqlstate: &[u8; 5], message: &str, detail: &str) -> (String, String) {
+    // Input functions quote what they cannot read.
+    if (sqlstate.starts_with(b"22") || sqlstate == b"42601") && !may_read(true) {
+        let before = message.split([':', '"', '»', '«', '=']).next().unwrap_or_default();
+        return (before.trim_end().to_owned(), String::new());
+    }
     let shows_row = sqlstate.starts_with(b"23");
     if !(shows_row || message.contains("=(") || detail.contains("=(")) || may_read(!shows_row) {
         return (message.to_owned(), detail.to_owned());

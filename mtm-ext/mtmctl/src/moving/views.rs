@@ -64,43 +64,43 @@ pub(super) fn fill(sides: &Sides) -> Result<()> {
         unfilled.extend((stays_empty || has_data == "f").then_some(view));
     }
     while let Some(at) = unfilled.iter().position(|view| !view.stays_empty) {
-        fill_with_sources(sides, unfilled.remove(at), &mut unfilled)?;
+        let (view, mut lent) = (unfilled.remove(at), Vec::new());
+        let filled = fill_with_sources(sides, view, &mut unfilled, &mut lent);
+        lent.iter().try_for_each(|source| refresh(sides, *source, NO_DATA))?;
+        unfilled.append(&mut lent);
+        filled?;
     }
     Ok(())
 }
 
 /// No catalog says what functions read, but the error names the view that has no data yet. One that is to stay empty is
-/// filled for this one alone: its owner may not have published it.
+/// only `lent`: its owner may not have published it, so no other role's view is filled meanwhile.
 fn fill_with_sources<'a>(
     sides: &Sides,
     view: View<'a>,
     unfilled: &mut Vec<View<'a>>,
+    lent: &mut Vec<View<'a>>,
 ) -> Result<()> {
-    let may_fill = |source: &View<'_>| {
-        !source.stays_empty || sides.trusted || source.owner == view.owner || !view.is_ordinary
+    let may_read = |reader: View<'_>, source: &View<'_>| {
+        !source.stays_empty || sides.trusted || source.owner == reader.owner
     };
-    let (mut lent, mut failed) = (Vec::new(), Vec::new());
-    let mut outcome = refresh(sides, view, "");
-    while let Err(error) = &outcome {
-        // Several schemas may have one of that name.
+    loop {
+        for source in lent.extract_if(.., |source| !may_read(view, source)) {
+            refresh(sides, source, NO_DATA)?;
+            unfilled.push(source);
+        }
+        let Err(error) = refresh(sides, view, "") else { return Ok(()) };
         let message = error.root_cause().to_string();
-        let is_source = |one: &View<'_>| one.is_named_in(&message) && may_fill(one);
-        let Some(at) = unfilled.iter().position(is_source) else { break };
+        let is_source = |one: &View<'_>| one.is_named_in(&message) && may_read(view, one);
+        let Some(at) = unfilled.iter().position(is_source) else { return Err(error) };
         let source = unfilled.remove(at);
-        match fill_with_sources(sides, source, unfilled) {
-            Ok(()) => {
-                lent.extend(source.stays_empty.then_some(source));
-                outcome = refresh(sides, view, "");
-            }
-            Err(cause) => {
-                failed.push(source);
-                outcome = outcome.context(format!("{cause:#}"));
-            }
+        match fill_with_sources(sides, source, unfilled, lent) {
+            Ok(()) => lent.extend(source.stays_empty.then_some(source)),
+            // It may be a namesake in another schema, which nobody needs.
+            Err(cause) if source.stays_empty => eprintln!("mtmctl: {cause:#}"),
+            Err(cause) => return Err(cause),
         }
     }
-    lent.iter().try_for_each(|source| refresh(sides, *source, NO_DATA))?;
-    unfilled.extend(lent.into_iter().chain(failed));
-    outcome
 }
 
 fn refresh(sides: &Sides, View { name, is_ordinary, .. }: View<'_>, how: &str) -> Result<()> {

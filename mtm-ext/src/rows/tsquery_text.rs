@@ -12,7 +12,7 @@ pub(super) unsafe fn text(value: Datum) -> Vec<u8> {
         let (first, count) =
             ((&raw const (*query).data).cast::<QueryItem>(), (*query).size as usize);
         if count > 0 {
-            write(&mut out, first, first.add(count).cast());
+            write(&mut out, first, first.add(count).cast(), None);
         }
     }
     out
@@ -20,7 +20,7 @@ pub(super) unsafe fn text(value: Datum) -> Vec<u8> {
 
 /// # Safety
 /// An item of a query with these `words`.
-unsafe fn write(out: &mut Vec<u8>, item: *const QueryItem, words: *const u8) {
+unsafe fn write(out: &mut Vec<u8>, item: *const QueryItem, words: *const u8, left_of: Option<i8>) {
     // SAFETY: the caller's promise. An item is read as what it says it is; an operator's right side follows it.
     unsafe {
         pg_sys::check_stack_depth();
@@ -34,9 +34,11 @@ unsafe fn write(out: &mut Vec<u8>, item: *const QueryItem, words: *const u8) {
             );
         }
         let operator = (*item).qoperator;
-        out.push(b'(');
+        // A long list must not nest: the parser's stack is limited.
+        let is_grouped = left_of != Some(operator.oper);
+        out.extend(is_grouped.then_some(b'('));
         if operator.oper as u32 != pg_sys::OP_NOT {
-            write(out, item.add(operator.left as usize), words);
+            write(out, item.add(operator.left as usize), words, Some(operator.oper));
         }
         match operator.oper as u32 {
             pg_sys::OP_NOT => out.push(b'!'),
@@ -44,8 +46,8 @@ unsafe fn write(out: &mut Vec<u8>, item: *const QueryItem, words: *const u8) {
             pg_sys::OP_OR => out.push(b'|'),
             _ => out.extend(format!("<{}>", operator.distance).bytes()),
         }
-        write(out, item.add(1), words);
-        out.push(b')');
+        write(out, item.add(1), words, None);
+        out.extend(is_grouped.then_some(b')'));
     }
 }
 

@@ -2,15 +2,17 @@
 //!
 //! Of `xml` it leaves out the declaration and a line break at the beginning. That is stored as a text is, and read without a
 //! change: only the writing is done here. A `timetz` can have an offset of 100 hours, which is read as one hour: it is refused.
-//! A `tsquery` loses parentheses.
+//! A `tsquery` and a `jsonpath` lose parentheses.
 
-use super::{composite, nested_types, tsquery_text, types};
+use super::{composite, jsonpath_text, nested_types, tsquery_text, types};
 use crate::pg::ranges;
 use core::ffi::CStr;
 use pgrx::pg_sys::{self, Datum, Oid, StringInfo};
 
 /// These types.
-pub(super) const INEXACT: [Oid; 3] = [pg_sys::XMLOID, pg_sys::TIMETZOID, pg_sys::TSQUERYOID];
+pub(super) const INEXACT: [Oid; 4] = [pg_sys::TIMETZOID, AMBIGUOUS[0], AMBIGUOUS[1], AMBIGUOUS[2]];
+/// Those of which several values have one text.
+const AMBIGUOUS: [Oid; 3] = [pg_sys::XMLOID, pg_sys::TSQUERYOID, pg_sys::JSONPATHOID];
 
 /// Whether one of `wanted` is within values of this type. `fields` has the types of a composite's.
 ///
@@ -31,8 +33,26 @@ pub(super) unsafe fn is_within(
 /// As [`text`], inside a transaction.
 pub(crate) unsafe fn whole_text<'a>(of: Oid, value: Datum) -> &'a CStr {
     // SAFETY: the caller's promise.
+    unsafe { text_for(&INEXACT, of, value) }
+}
+
+/// A text that tells a value from others, also one that cannot travel.
+///
+/// # Safety
+/// As [`whole_text`].
+pub(super) unsafe fn distinct_text<'a>(of: Oid, value: Datum) -> &'a CStr {
+    // SAFETY: the caller's promise.
+    unsafe { text_for(&AMBIGUOUS, of, value) }
+}
+
+/// Ours if one of these types is within the value, else the server's.
+///
+/// # Safety
+/// As [`whole_text`].
+unsafe fn text_for<'a>(wanted: &[Oid], of: Oid, value: Datum) -> &'a CStr {
+    // SAFETY: the caller's promise.
     unsafe {
-        match is_within(&INEXACT, of, |one| nested_types::columns(one)) {
+        match is_within(wanted, of, |one| nested_types::columns(one)) {
             true => text(of, value),
             false => types::text(of, value),
         }
@@ -64,7 +84,7 @@ pub(super) unsafe fn text<'a>(of: Oid, value: Datum) -> &'a CStr {
             pg_sys::TYPTYPE_MULTIRANGE => multirange,
             _ if of == pg_sys::XMLOID => return types::text(pg_sys::TEXTOID, value),
             _ if of == pg_sys::TIMETZOID => return time(value),
-            _ if of == pg_sys::TSQUERYOID => search,
+            _ if matches!(of, pg_sys::TSQUERYOID | pg_sys::JSONPATHOID) => expression,
             _ if INEXACT.contains(&pg_sys::get_element_type(of))
                 || !types::is_built_in(pg_sys::get_element_type(of)) =>
             {
@@ -94,10 +114,11 @@ unsafe fn time<'a>(value: Datum) -> &'a CStr {
 }
 
 /// # Safety
-/// As [`text`], of a `tsquery`.
-unsafe fn search(out: StringInfo, _of: Oid, value: *mut pg_sys::varlena) {
+/// As [`text`], of a `tsquery` or a `jsonpath`.
+unsafe fn expression(out: StringInfo, of: Oid, value: *mut pg_sys::varlena) {
+    let text = if of == pg_sys::TSQUERYOID { tsquery_text::text } else { jsonpath_text::text };
     // SAFETY: the caller's promise.
-    unsafe { append(out, &tsquery_text::text(value.into())) }
+    unsafe { append(out, &text(value.into())) }
 }
 
 /// # Safety

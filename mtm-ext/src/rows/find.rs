@@ -9,6 +9,7 @@ use core::ptr;
 
 use pgrx::pg_sys;
 
+use super::exact_text::distinct_text;
 use super::target::{self, Target};
 use super::{keyless_scan, types};
 use crate::pg::catalog::key_index;
@@ -470,9 +471,9 @@ pub(super) unsafe fn same(
             }
         });
         alike
-            && unclear
-                .into_iter()
-                .all(|(typid, values)| types::with_texts(typid, values, |[a, b]| a == b))
+            && unclear.into_iter().all(|(typid, values)| {
+                types::with_texts(typid, values, distinct_text, |[a, b]| a == b)
+            })
     }
 }
 

@@ -22,6 +22,7 @@ pub mod found_functions;
 pub mod function_rights;
 pub mod function_timeout;
 mod invalidation;
+mod jsonpath_text;
 mod keyless_notice;
 mod keyless_scan;
 pub mod keys;

@@ -260,7 +260,11 @@ unsafe fn how(typid: Oid, binary: bool, context: pg_sys::MemoryContext, stamp: &
     unsafe {
         composite::know(typid);
         let goes_binary = binary && types::goes_binary(typid, stamp, 0);
-        let inexact = if goes_binary { &[pg_sys::XMLOID][..] } else { &exact_text::INEXACT };
+        let inexact = if goes_binary {
+            &[pg_sys::XMLOID, pg_sys::JSONPATHOID][..]
+        } else {
+            &exact_text::INEXACT
+        };
         if !(binary && typid == pg_sys::XMLOID)
             && exact_text::is_within(inexact, typid, |one| composite::noted_fields(one, stamp))
         {

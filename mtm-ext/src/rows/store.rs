@@ -4,6 +4,7 @@ use core::ptr::null_mut;
 
 use pgrx::pg_sys;
 
+use super::exact_text::distinct_text;
 use super::open_table::node;
 use super::send_plan::function_info;
 use super::type_modifiers::Modifiers;
@@ -113,8 +114,9 @@ unsafe fn check_domains(slot: *mut pg_sys::TupleTableSlot, column: &Column) {
     unsafe {
         let at = column.number as usize - 1;
         let value = (*slot).tts_values.add(at);
-        let text = (!*(*slot).tts_isnull.add(at))
-            .then(|| types::with_texts(column.type_id, [*value], |[text]| text.to_owned()));
+        let text = (!*(*slot).tts_isnull.add(at)).then(|| {
+            types::with_texts(column.type_id, [*value], distinct_text, |[text]| text.to_owned())
+        });
         let text = text.as_ref().map_or(null_mut(), |text| text.as_ptr().cast_mut());
         pg_sys::getTypeInputInfo(column.type_id, &raw mut function, &raw mut io);
         *value = pg_sys::OidInputFunctionCall(function, text, io, column.modifier);

@@ -271,6 +271,7 @@ impl Drop for Exact {
 pub(super) unsafe fn with_texts<const N: usize, R>(
     typid: Oid,
     values: [pg_sys::Datum; N],
+    text: unsafe fn(Oid, pg_sys::Datum) -> &'static CStr,
     read: impl FnOnce([&CStr; N]) -> R,
 ) -> R {
     let _exact = Exact::begin();

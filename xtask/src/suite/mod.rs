@@ -38,6 +38,7 @@ mod early;
 mod encodings;
 mod endless;
 mod endurance;
+mod exact_values;
 mod exclusions;
 mod failing;
 mod failover;
@@ -204,6 +205,7 @@ const GROUPS: &[&[Check]] = &[
     moving_in::CHECKS,
     twophase::CHECKS,
     rows::CHECKS,
+    exact_values::CHECKS,
     tables::CHECKS,
     newer::CHECKS,
     scram_keys::CHECKS,

@@ -27,9 +27,6 @@ checks!("rows":
     functions_of_tables_as_the_owner,
     xml_keeps_its_declaration,
     xml_within_other_values_stays_as_it_is,
-    search_queries_keep_their_shape,
-    computed_values_find_their_rows,
-    no_value_makes_a_node_leave,
 );
 
 /// Column definitions and values; updated afterwards through a key of another type.
@@ -452,72 +449,4 @@ fn xml_within_other_values_stays_as_it_is(a: &Arena) -> Result<()> {
     a.expect(whole, "4")?;
     a.run(3, "DELETE FROM xml_nested.t")?;
     a.expect("SELECT count(*) FROM xml_nested.t", "0")
-}
-
-/// The server's text of one lacks parentheses, and some versions refuse the binary form of an empty one.
-fn search_queries_keep_their_shape(a: &Arena) -> Result<()> {
-    a.run(
-        1,
-        r"CREATE TYPE r_search AS (q tsquery, c regconfig);
-          CREATE TABLE r_searches(id int, q tsquery, qs tsquery[], s r_search);
-          INSERT INTO r_searches SELECT id, q, ARRAY[q, NULL], ROW(q, 'simple')::r_search FROM unnest(ARRAY[
-            '', 'a & (b & c)', '(a | b) & !(c <3> (d <-> e)) | !!f', $$'it''s \\ ä':*AD <0> x:BC$$, 'a'::tsquery || 'bb',
-            plainto_tsquery('simple', repeat('w ', 60))]::tsquery[]) WITH ORDINALITY AS all_of(q, id)",
-    )?;
-    let stored = "SELECT id, md5(tsquerysend(q) || tsquerysend(qs[1]) || tsquerysend((s).q)) FROM r_searches ORDER BY id";
-    a.same(stored)?;
-    // Without a key they are found by their values.
-    for id in a.ids() {
-        a.run(id, "UPDATE r_searches SET id = id + 1")?;
-    }
-    a.same(stored).map(drop)
-}
-
-/// Their bytes depend on how they were made.
-fn computed_values_find_their_rows(a: &Arena) -> Result<()> {
-    let values = [
-        "'a & bb'::tsquery",
-        "ts_delete(to_tsvector('simple', 'a bb ccc dddd') || 'e', 'bb')",
-        "ts_filter(setweight(to_tsvector('simple', 'a bb'), 'A') || 'ccc:1', '{a}')",
-        "'$.a + (1 + $.b) * -2'::jsonpath",
-        r#"('{"a": [1.50, {"b": 2}]}'::jsonb #- '{a,1,b}') || '{"c": 1e2}'"#,
-        "polygon(circle '<(0,0),1>')",
-        "popen(path(polygon(box '(0,0),(1,1)')))",
-        "set_masklen('10.1.2.3/32'::cidr, 9)",
-        "~(B'10101' << 1)::varbit",
-        "-(1e-70 * 0)",
-        "pg_current_snapshot()",
-    ];
-    for (at, value) in values.iter().enumerate() {
-        a.run(1, &format!("CREATE TABLE r_made{at} AS SELECT {value} AS v, 0 AS n"))?;
-        for id in [2, 1, 3] {
-            a.on(id)?.run(&format!("UPDATE r_made{at} SET n = n + 1")).context(*value)?;
-        }
-        a.expect(&format!("SELECT n FROM r_made{at}"), "3")?;
-    }
-    Ok(())
-}
-
-/// The server can compute values that it refuses to read with an internal error. Which ones depends on its version, so
-/// one is made by hand: its positions are out of order.
-fn no_value_makes_a_node_leave(a: &Arena) -> Result<()> {
-    if a.cluster.kind != crate::cluster::Kind::Multimaster {
-        return Ok(());
-    }
-    let session = a.on(1)?;
-    session.run(
-        "CREATE TABLE r_unread(v tsvector); CREATE CAST (bytea AS tsvector) WITHOUT FUNCTION",
-    )?;
-    session.run(
-        r"CREATE TEMP TABLE r_odd AS SELECT '\x01000000050000006161020002000100'::bytea::tsvector",
-    )?;
-    session.run("DROP CAST (bytea AS tsvector)")?;
-    let generation = "SELECT gen_num FROM mtm.status()";
-    let (before, begun) = (a.same(generation)?, std::time::Instant::now());
-    // A node that is at fault leaves when it has refused for a second.
-    while begun.elapsed().as_secs() < 3 {
-        let refused = session.refused("INSERT INTO r_unread TABLE r_odd")?;
-        ensure!(refused.state == "XX000", "{refused}");
-    }
-    a.expect(generation, &before)
 }

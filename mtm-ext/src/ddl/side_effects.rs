@@ -142,7 +142,7 @@ fn is_unlike_a_session() -> bool {
 }
 
 /// What `session_replication_role` says.
-pub(super) fn is_replica() -> bool {
+pub(crate) fn is_replica() -> bool {
     // SAFETY: a setting of this process.
     unsafe {
         pg_sys::SessionReplicationRole == pg_sys::SESSION_REPLICATION_ROLE_REPLICA.cast_signed()

@@ -42,6 +42,8 @@ pub(super) fn is_possible() -> bool {
         && group_record::is_small()
         && xact::committed_children().is_empty()
         && !commit_record::has_origin()
+        // Peers would check the keys of none of the group.
+        && !crate::ddl::is_replica()
         && !foreign_data::is_used()
         && !crate::rows::custom_settings::has_said()
         && crate::rows::unidentified::table().is_none()

@@ -14,6 +14,7 @@ checks!("grouped":
     who_waits_waits_alone,
     none_is_lost_with_its_node,
     who_was_away_gets_all,
+    none_shares_anothers_replica_mode,
 );
 
 /// So many sessions commit at the same time.
@@ -211,5 +212,27 @@ fn who_was_away_gets_all(a: &Arena) -> Result<()> {
                 .map(Some)
         })?;
         a.expect("SELECT count(*) FROM gr_away WHERE t IS NULL", "160")
+    })
+}
+
+/// Peers check no keys for who loads data so. The parent that they lack stands for one that is deleted there meanwhile.
+fn none_shares_anothers_replica_mode(a: &Arena) -> Result<()> {
+    grouped(a, || {
+        rows(a, "gr_loaded")?;
+        a.run(1, "CREATE TABLE gr_parent(k int PRIMARY KEY); CREATE TABLE gr_child(k int REFERENCES gr_parent)")?;
+        super::failing::admin(a, 1)?.run("INSERT INTO gr_parent VALUES (1)")?;
+        let refused = all(|i| {
+            let session = a.on(1)?;
+            if i == 0 {
+                return (0..20).try_for_each(|_| {
+                    session.refused("INSERT INTO gr_child VALUES (1)").map(drop)
+                });
+            }
+            session.run("SET session_replication_role = replica")?;
+            let load = format!("UPDATE gr_loaded SET v = v + 1 WHERE id = {i}");
+            Ok((0..100).try_for_each(|_| session.run(&load).map(drop))?)
+        });
+        a.run(1, "DROP TABLE gr_child, gr_parent")?;
+        refused
     })
 }

@@ -251,6 +251,8 @@ unsafe fn list(
 /// # Safety
 /// The buffer is initialized.
 unsafe fn append(out: StringInfo, bytes: &[u8]) {
-    // SAFETY: the caller's promise; no text of the server has 1 GB.
-    unsafe { pg_sys::appendBinaryStringInfo(out, bytes.as_ptr().cast(), bytes.len() as i32) }
+    // SAFETY: the caller's promise. It refuses 1 GB and more before it reads any.
+    unsafe {
+        pg_sys::appendBinaryStringInfo(out, bytes.as_ptr().cast(), bytes.len().min(1 << 30) as i32)
+    }
 }

@@ -13,6 +13,8 @@ const ROOT: u8 = 27;
 const LIKE_REGEX: u8 = 42;
 /// In the header, beside the version.
 const LAX: u32 = 1 << 31;
+/// A number that is stored in a few bytes can have 131,072 digits.
+const LONGEST_MB: usize = 256;
 
 /// An operator with two operands.
 const fn infix(kind: u8) -> Option<&'static str> {
@@ -90,6 +92,15 @@ impl Item<'_> {
     }
 
     fn write(self, out: &mut Vec<u8>) {
+        if out.len() > LONGEST_MB << 20 {
+            let message = format!("the text of a jsonpath is longer than {LONGEST_MB} MB");
+            crate::report::error(
+                pgrx::PgSqlErrorCode::ERRCODE_PROGRAM_LIMIT_EXCEEDED,
+                message,
+                "",
+                "",
+            );
+        }
         let kind = self.path[self.at];
         if let Some(operator) = infix(kind) {
             out.push(b'(');

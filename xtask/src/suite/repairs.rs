@@ -40,6 +40,7 @@ checks!("repairs":
     no_definers_statement_is_left_out,
     his_functions_make_no_table,
     xml_is_updated_as_it_is_stored,
+    xml_without_a_key_is_told_apart,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -434,7 +435,7 @@ fn mends_rows(a: &Arena, made: &str, changed: &str, table: &str) -> Result<()> {
     let admin = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?.patience(PATIENCE);
     admin.run(&format!("{changed}; SET rep.unread = on"))?;
     let repaired = admin.run(&format!("SELECT mtm.repair_rows('{table}')"));
-    let same = a.same(&format!("SELECT r::text FROM {table} AS r ORDER BY 1"));
+    let same = a.same(&format!("SELECT r::text, pg_column_size(r) FROM {table} AS r ORDER BY 1"));
     a.run(1, "DROP SCHEMA rep_a, rep_b CASCADE; DROP OWNED BY rep_bob; DROP ROLE rep_bob")?;
     repaired?;
     same.map(drop)
@@ -712,6 +713,15 @@ fn xml_is_updated_as_it_is_stored(a: &Arena) -> Result<()> {
         a,
         r"CREATE TABLE rep_a.t(id int PRIMARY KEY, x xml); INSERT INTO rep_a.t VALUES (1, E'\n\na<b/>')",
         "UPDATE rep_a.t SET x = '<c/>'",
+        "rep_a.t",
+    )
+}
+
+fn xml_without_a_key_is_told_apart(a: &Arena) -> Result<()> {
+    mends_rows(
+        a,
+        "CREATE TABLE rep_a.t(x xml); INSERT INTO rep_a.t VALUES ('<a/>')",
+        r#"INSERT INTO rep_a.t VALUES ('<?xml version="1.0"?><a/>')"#,
         "rep_a.t",
     )
 }

@@ -269,9 +269,8 @@ impl Table {
             self.columns.iter().partition(|c| c.is_typed());
         let mut all: Vec<String> = typed.into_iter().map(Column::same_value).collect();
         if !others.is_empty() {
-            let names = |of: &str| {
-                others.iter().map(|c| format!("{of}{}", c.name)).collect::<Vec<_>>().join(", ")
-            };
+            let names =
+                |of: &str| others.iter().map(|c| c.value_of(of)).collect::<Vec<_>>().join(", ");
             let form = literal(&format!("ROW({})::text = %L", names("").replace('%', "%%")));
             all.push(format!("format({form}, ROW({})::text)", names("r.")));
         }
@@ -290,9 +289,13 @@ const TYPED: [&str; 7] = ["timestamp", "date", "time", "interval", "bytea", "mon
 
 impl Column {
     fn value(&self) -> String {
+        self.value_of("r.")
+    }
+
+    fn value_of(&self, row: &str) -> String {
         // Its own function leaves out the declaration, and a line break.
         let whole = if self.base == "xml" { "::pg_catalog.text" } else { "" };
-        format!("r.{}{whole}", self.name)
+        format!("{row}{}{whole}", self.name)
     }
 
     /// Its value in `r` as far as it is the same on all nodes: what is gone is shown by its OID there,

@@ -64,10 +64,10 @@ pub(super) fn fill(sides: &Sides) -> Result<()> {
         unfilled.extend((stays_empty || has_data == "f").then_some(view));
     }
     while let Some(at) = unfilled.iter().position(|view| !view.stays_empty) {
-        let (view, mut lent) = (unfilled.remove(at), Vec::new());
-        let filled = fill_with_sources(sides, view, &mut unfilled, &mut lent);
+        let (view, mut lent, mut failed) = (unfilled.remove(at), Vec::new(), Vec::new());
+        let filled = fill_with_sources(sides, view, &mut unfilled, &mut lent, &mut failed);
         lent.iter().try_for_each(|source| refresh(sides, *source, NO_DATA))?;
-        unfilled.append(&mut lent);
+        unfilled.extend(lent.into_iter().chain(failed));
         filled?;
     }
     Ok(())
@@ -80,6 +80,7 @@ fn fill_with_sources<'a>(
     view: View<'a>,
     unfilled: &mut Vec<View<'a>>,
     lent: &mut Vec<View<'a>>,
+    failed: &mut Vec<View<'a>>,
 ) -> Result<()> {
     let may_read = |reader: View<'_>, source: &View<'_>| {
         !source.stays_empty || sides.trusted || source.owner == reader.owner
@@ -94,11 +95,13 @@ fn fill_with_sources<'a>(
         let is_source = |one: &View<'_>| one.is_named_in(&message) && may_read(view, one);
         let Some(at) = unfilled.iter().position(is_source) else { return Err(error) };
         let source = unfilled.remove(at);
-        match fill_with_sources(sides, source, unfilled, lent) {
+        match fill_with_sources(sides, source, unfilled, lent, failed) {
             Ok(()) => lent.extend(source.stays_empty.then_some(source)),
-            // It may be a namesake in another schema, which nobody needs.
-            Err(cause) if source.stays_empty => eprintln!("mtmctl: {cause:#}"),
-            Err(cause) => return Err(cause),
+            // It may be a namesake in another schema, whose turn comes later.
+            Err(cause) => {
+                eprintln!("mtmctl: {cause:#}");
+                failed.push(source);
+            }
         }
     }
 }

@@ -312,8 +312,8 @@ fn take(
     let (state, old) = (one(&state(name))?, one(&old_rows_query(&theirs, name))?);
     let has_copies = old.as_ref().is_some_and(|old| seen.contains(old));
     seen.extend(old);
-    // Not by a cast to text: the table's owner may have made one, which says something else.
-    let mut rows = format!("SELECT pg_catalog.record_out(t.*) FROM ONLY {name} t");
+    // As one value. Not by a cast to text: the table's owner may have made one, which says something else.
+    let mut rows = format!("SELECT COALESCE(t.*) FROM ONLY {name} t");
     if has_copies {
         rows = format!("{rows} WHERE NOT ({})", is_old(&theirs));
     }

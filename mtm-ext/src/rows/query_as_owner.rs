@@ -196,7 +196,7 @@ pub fn rows(question: Question<'_>) -> Vec<u8> {
             if pg_sys::SPI_execute_plan(plan, none, core::ptr::null(), false, 0) < 0 {
                 refuse("could not read the table");
             }
-            query_as_user::take_rows(&mut rows);
+            query_as_user::take_rows(&mut rows, false);
         }
     });
     rows

@@ -8,7 +8,7 @@
 //! with SECURITY DEFINER, and as in an index function that somebody else's VACUUM calls, no role can be
 //! set, and nothing can be left behind that would run later as somebody else.
 
-use super::query_as_owner;
+use super::{exact_text, query_as_owner, types};
 use crate::ddl::{is_of_library, set_for, within};
 use crate::pg::parse::{c_text, elements, parse_one};
 use crate::report;
@@ -126,7 +126,7 @@ pub fn fetch(query: &Query, enough: usize) -> (Vec<u8>, usize) {
             // SAFETY: connected, and inside the transaction that opened the cursor.
             let fetched = unsafe {
                 pg_sys::SPI_cursor_fetch(cursor(), true, next as c_long);
-                take_rows(&mut rows)
+                take_rows(&mut rows, matches!(query, Query::Ours(_)))
             };
             if fetched == 0 {
                 break;
@@ -141,11 +141,11 @@ pub fn fetch(query: &Query, enough: usize) -> (Vec<u8>, usize) {
 }
 
 /// Writes the rows that the server's programming interface has returned last as COPY does, and frees them.
-/// Returns how many.
+/// Returns how many. A composite that is to be `exact` is written as for another node.
 ///
 /// # Safety
 /// Connected; the last thing done was to read rows.
-pub(super) unsafe fn take_rows(out: &mut Vec<u8>) -> usize {
+pub(super) unsafe fn take_rows(out: &mut Vec<u8>, exact: bool) -> usize {
     // SAFETY: the caller's promise. A table of results has as many rows as it says, and is ours until it
     // is freed.
     unsafe {
@@ -156,7 +156,13 @@ pub(super) unsafe fn take_rows(out: &mut Vec<u8>) -> usize {
         let columns = (*table).tupdesc;
         for row in core::slice::from_raw_parts((*table).vals, number) {
             for i in 1..=(*columns).natts {
-                let value = pg_sys::SPI_getvalue(*row, columns, i);
+                let (of, mut is_null) = (pg_sys::SPI_gettypeid(columns, i), false);
+                let datum = pg_sys::SPI_getbinval(*row, columns, i, &raw mut is_null);
+                let is_composite = || pg_sys::get_typtype(of) as u8 == pg_sys::TYPTYPE_COMPOSITE;
+                let value = match exact && !is_null && !types::is_built_in(of) && is_composite() {
+                    true => exact_text::whole_text(of, datum).as_ptr().cast_mut(),
+                    false => pg_sys::SPI_getvalue(*row, columns, i),
+                };
                 write_value(i, value, out);
                 if !value.is_null() {
                     pg_sys::pfree(value.cast());

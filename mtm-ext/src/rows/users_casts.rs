@@ -1,6 +1,6 @@
 //! No question of ours casts a value of a user's type by a function. But one that was written for other columns is given
 //! such casts by the parser, and even a function of the server, as `to_jsonb()`, may go on to one of the type's owner.
-//! Nor is a whole row given to anything but `record_out()`: without such a column, `x.to_jsonb` is a call.
+//! Nor is a whole row given to anything but `record_out()` or a bare `COALESCE`: without such a column, `x.to_jsonb` is a call.
 
 use super::types;
 use crate::pg::compat::{expression_tree_walker, query_tree_walker};
@@ -42,10 +42,22 @@ unsafe extern "C-unwind" fn visit(node: *mut pg_sys::Node, none: *mut c_void) ->
                 {
                     false
                 }
+                NodeTag::T_CoalesceExpr
+                    if is_one_variable((*node.cast::<pg_sys::CoalesceExpr>()).args) =>
+                {
+                    false
+                }
                 NodeTag::T_Var => (*node.cast::<pg_sys::Var>()).varattno == 0,
                 _ => expression_tree_walker(node, visit, none),
             }
     }
+}
+
+/// # Safety
+/// A list of expressions.
+unsafe fn is_one_variable(list: *mut pg_sys::List) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { matches!(elements::<pg_sys::Node>(list)[..], [only] if tag(only) == NodeTag::T_Var) }
 }
 
 #[pgrx::pg_guard]

@@ -13,6 +13,8 @@ checks!("exact_values":
     json_paths_keep_their_meaning,
     rows_with_one_text_are_told_apart,
     no_refusal_shows_a_hidden_value,
+    set_logged_gathers_them_whole,
+    no_text_grows_without_end,
 );
 
 /// The server's text of one lacks parentheses, and some versions refuse the binary form of an empty one.
@@ -117,9 +119,9 @@ fn rows_with_one_text_are_told_apart(a: &Arena) -> Result<()> {
         ("'a & (b & c)'::tsquery", "'a & b & c'", "v = 'a & b & c'"),
         (r#"ARRAY['<?xml version="1.0"?><a/>'::xml]"#, "'{<a/>}'", "v[1]::text = '<a/>'"),
         (
-            "'($ - $).abs() + 1'::jsonpath",
-            "'$ - $.abs() + 1'",
-            "jsonb_path_query_first('-1', v) = '-1'",
+            "'($ * $).abs() + 1'::jsonpath",
+            "'$ * $.abs() + 1'",
+            "jsonb_path_query_first('-1', v) = '0'",
         ),
     ];
     for (first, second, is_second) in twins {
@@ -150,4 +152,24 @@ fn no_refusal_shows_a_hidden_value(a: &Arena) -> Result<()> {
     let refused = refused?;
     ensure!(refused.state == "42601" && !refused.to_string().contains("secret"), "{refused}");
     Ok(())
+}
+
+fn set_logged_gathers_them_whole(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE UNLOGGED TABLE ev_gathered(t tsquery, p jsonpath, x xml)")?;
+    a.run(2, r"INSERT INTO ev_gathered VALUES ('a & (b & c)', '($ * $).abs() + 1', E'\n<a/>')")?;
+    a.run(1, "ALTER TABLE ev_gathered SET LOGGED")?;
+    a.expect("SELECT t = 'a & (b & c)', jsonb_path_query_first('-1', p), length(x::text) FROM ev_gathered", "t,2,5")
+}
+
+/// Each of these numbers is stored in a few bytes, and written with all its digits.
+fn no_text_grows_without_end(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE TABLE ev_long(p jsonpath)")?;
+    let insert =
+        "INSERT INTO ev_long VALUES (('$[' || repeat('1e131067,', 16384) || '1]')::jsonpath)";
+    let refused = a.on(1)?.refused(insert)?;
+    ensure!(refused.to_string().contains("text of a jsonpath is longer"), "{refused}");
+    a.run(1, "INSERT INTO ev_long VALUES ('$')").map(drop)
 }

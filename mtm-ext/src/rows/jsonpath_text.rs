@@ -9,6 +9,7 @@ use pgrx::pg_sys::{self, Datum};
 
 const NUMERIC: u8 = 2;
 const SUBSCRIPTS: u8 = 23;
+const CURRENT: u8 = 26;
 const ROOT: u8 = 27;
 const LIKE_REGEX: u8 = 42;
 /// In the header, beside the version.
@@ -115,6 +116,9 @@ impl Item<'_> {
             return out.extend(close.bytes());
         }
         match kind {
+            // The server asserts that they stand behind nothing.
+            ROOT => out.push(b'$'),
+            CURRENT => out.push(b'@'),
             SUBSCRIPTS => self.write_subscripts(out),
             LIKE_REGEX => {
                 out.push(b'(');

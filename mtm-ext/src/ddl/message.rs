@@ -11,7 +11,13 @@ use std::ffi::c_int;
 /// Writes a message into the log as part of the current (sub)transaction.
 pub(crate) fn emit(message: &Message) {
     if matches!(message, Message::Statement(_)) {
-        note_unchecked();
+        // The setting may be that of a function with more rights than its caller, for whose rows the note would count, too.
+        let context = rights::User::current().security_context();
+        if context & pg_sys::SECURITY_LOCAL_USERID_CHANGE == 0
+            || rights::is_superuser(rights::outer_role())
+        {
+            note_unchecked();
+        }
         super::changed_objects::count_statement();
     }
     log(&message.encode());
@@ -23,15 +29,9 @@ pub(crate) fn note_unchecked() {
     let role = unsafe { pg_sys::SessionReplicationRole };
     let off = role == pg_sys::SESSION_REPLICATION_ROLE_REPLICA as c_int;
     // Who applies works in that role and passes on what it was told.
-    if off && crate::pg::xact::is_ordinary_process() && !is_lent() {
+    if off && crate::pg::xact::is_ordinary_process() {
         log(&Message::Unchecked.encode());
     }
-}
-
-/// Whether the setting may be that of a function with more rights than its caller. The message counts for his rows, too.
-fn is_lent() -> bool {
-    let caller = rights::outer_role();
-    rights::User::current().role() != caller && !rights::is_superuser(caller)
 }
 
 /// Writes the bytes of a message about DDL into the log.

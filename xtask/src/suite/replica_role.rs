@@ -205,7 +205,8 @@ fn no_definer_switches_off_its_callers_checks(a: &Arena) -> Result<()> {
     a.run(
         1,
         "CREATE FUNCTION rr_checked.maintains() RETURNS void SECURITY DEFINER SET session_replication_role = replica
-           LANGUAGE sql AS 'CREATE TABLE rr_checked.made()'",
+           LANGUAGE sql AS 'CREATE TABLE rr_checked.made(); CREATE INDEX ON rr_checked.p(k);
+             ALTER TABLE rr_checked.p ADD t timestamptz DEFAULT now()'",
     )?;
     super::failing::admin(a, 1)?.run("INSERT INTO rr_checked.p VALUES (1)")?;
     let refused = session.refused("SELECT maintains(); INSERT INTO c VALUES (1)");

@@ -20,7 +20,7 @@ const READS: &str = "SELECT bool_and(has_table_privilege(l.relation, 'SELECT') I
 /// Message and detail of an error, without the values in them if this role may not read them.
 pub(super) fn for_client(sqlstate: &[u8; 5], message: &str, detail: &str) -> (String, String) {
     // Input functions quote what they cannot read.
-    if (sqlstate.starts_with(b"22") || sqlstate == b"42601") && !may_read(true) {
+    if (matches!(&sqlstate[..2], b"22" | b"54") || sqlstate == b"42601") && !may_read(true) {
         let before = message.split([':', '"', '»', '«', '=']).next().unwrap_or_default();
         return (before.trim_end().to_owned(), String::new());
     }

@@ -320,7 +320,9 @@ impl Column {
     }
 
     fn is_typed(&self) -> bool {
-        self.own_type.is_some() && TYPED.iter().any(|start| self.base.starts_with(start))
+        self.own_type.is_some()
+            && !self.base.starts_with("tsquery")
+            && TYPED.iter().any(|start| self.base.starts_with(start))
     }
 
     /// Name and value as `format()` wants them, which writes values as the server itself does: a cast

@@ -14,6 +14,9 @@ pub(super) const INEXACT: [Oid; 4] = [pg_sys::TIMETZOID, AMBIGUOUS[0], AMBIGUOUS
 /// Those of which several values have one text.
 const AMBIGUOUS: [Oid; 3] = [pg_sys::XMLOID, pg_sys::TSQUERYOID, pg_sys::JSONPATHOID];
 
+/// For the server's memory.
+const TOO_LONG: usize = 1 << 30;
+
 /// Whether one of `wanted` is within values of this type. `fields` has the types of a composite's.
 ///
 /// # Safety
@@ -145,9 +148,15 @@ unsafe fn array<'a>(of: Oid, value: Datum) -> &'a CStr {
             &mut nulls,
             &mut count,
         );
+        let mut length = 0;
         for at in (0..count as usize).filter(|at| !*nulls.add(*at)) {
-            *values.add(at) =
-                pg_sys::cstring_to_text(text(element, *values.add(at)).as_ptr()).into();
+            let text = text(element, *values.add(at));
+            length += text.count_bytes();
+            if length >= TOO_LONG {
+                let code = pgrx::PgSqlErrorCode::ERRCODE_PROGRAM_LIMIT_EXCEEDED;
+                crate::report::error(code, "the text of an array is longer than 1 GB", "", "");
+            }
+            *values.add(at) = pg_sys::cstring_to_text(text.as_ptr()).into();
         }
         let lengths = array.add(1).cast::<core::ffi::c_int>();
         let (lower, align) =
@@ -253,6 +262,6 @@ unsafe fn list(
 unsafe fn append(out: StringInfo, bytes: &[u8]) {
     // SAFETY: the caller's promise. It refuses 1 GB and more before it reads any.
     unsafe {
-        pg_sys::appendBinaryStringInfo(out, bytes.as_ptr().cast(), bytes.len().min(1 << 30) as i32)
+        pg_sys::appendBinaryStringInfo(out, bytes.as_ptr().cast(), bytes.len().min(TOO_LONG) as i32)
     }
 }

@@ -436,6 +436,10 @@ impl Path {
             }
         }
         let path = |mut schemas: Vec<Vec<u8>>| {
+            // In the first place `current_schema()` would make it, and the transaction could not be prepared.
+            if schemas.is_empty() {
+                schemas.push(b"pg_catalog".to_vec());
+            }
             schemas.push(b"pg_temp".to_vec());
             c_text(&schemas.join(&b", "[..]))
         };

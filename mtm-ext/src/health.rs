@@ -143,8 +143,8 @@ fn is_own_fault(sqlstate: [u8; 5]) -> bool {
 /// No apply worker could be started.
 pub const NO_WORKERS: [u8; 5] = *b"53000";
 
-/// A transaction of another node was refused here. What may be of a user's function says nothing about this node:
-/// it is a reason to look, and no more. Nor does an error without a code of its own, which a user's value can bring about.
+/// A transaction of another node was refused here. What may be of a user's function or value says nothing about this node:
+/// it is a reason to look, and no more.
 pub fn refused(caught: &Caught, may_be_of_user: bool) {
     if !is_own_fault(caught.sqlstate) {
         return;
@@ -159,7 +159,7 @@ pub fn refused(caught: &Caught, may_be_of_user: bool) {
         }
         refusals.recent = refusals.recent.saturating_add(1);
         refusals.last = now;
-        if !may_be_of_user && caught.sqlstate != *b"XX000" {
+        if !may_be_of_user {
             if refusals.in_a_row == 0 {
                 refusals.row_began = now;
             }

@@ -546,7 +546,7 @@ fn failed(gid: &Gid, caught: &Caught) {
         CANCELED => lost_conflict(gid),
         _ => caught.clone(),
     };
-    health::refused(&caught, function_rights::may_be_of_user());
+    health::refused(&caught, rows::could_not_read() || function_rights::may_be_of_user());
     note_suspect(&caught);
     dmq::give_reason(*gid, caught);
     machine::feed_if(Input::ApplyFailed(*gid), |state| forget_mine(state, gid));

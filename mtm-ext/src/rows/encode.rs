@@ -403,9 +403,10 @@ fn unless_unwritable(
                 error.rethrow()
             };
             let state = bgworker::unpack(report.sql_error_code());
-            let is_too_large = state.starts_with(b"54")
-                || report.message().starts_with("invalid memory alloc request size");
-            if !(is_too_large || state.starts_with(b"22") || state.starts_with(b"0A")) {
+            // Connection, rolled back meanwhile, resources, a lock, operator's intervention, system, damaged.
+            const OF_SERVER: [&[u8]; 8] =
+                [b"08", b"40", b"53", b"55P03", b"57", b"58", b"XX001", b"XX002"];
+            if OF_SERVER.iter().any(|class| state.starts_with(class)) {
                 error.rethrow();
             }
             let why = [Some(report.message()), report.detail()];

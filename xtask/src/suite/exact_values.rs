@@ -15,6 +15,7 @@ checks!("exact_values":
     no_refusal_shows_a_hidden_value,
     set_logged_gathers_them_whole,
     no_text_grows_without_end,
+    no_output_function_breaks_the_streams,
 );
 
 /// The server's text of one lacks parentheses, and some versions refuse the binary form of an empty one.
@@ -172,4 +173,22 @@ fn no_text_grows_without_end(a: &Arena) -> Result<()> {
     let refused = a.on(1)?.refused(insert)?;
     ensure!(refused.to_string().contains("text of a jsonpath is longer"), "{refused}");
     a.run(1, "INSERT INTO ev_long VALUES ('$')").map(drop)
+}
+
+/// Late minor releases store this value, and refuse to write it.
+fn no_output_function_breaks_the_streams(a: &Arena) -> Result<()> {
+    let (session, value) = (a.on(1)?, "ARRAY[]::oidvector");
+    if a.cluster.kind != Kind::Multimaster || session.run(&format!("SELECT {value}")).is_ok() {
+        return Ok(());
+    }
+    session.run("CREATE TABLE ev_unwritten(id int PRIMARY KEY, v oidvector)")?;
+    // So many are sent before their commit.
+    for rows in [1, 50_000] {
+        let refused = session.refused(&format!(
+            "INSERT INTO ev_unwritten SELECT generate_series(1, {rows}), {value}"
+        ))?;
+        ensure!(refused.to_string().contains("not a valid oidvector"), "{refused}");
+    }
+    session.run("INSERT INTO ev_unwritten VALUES (1, '1 2')")?;
+    a.expect("SELECT v FROM ev_unwritten", "1 2")
 }

@@ -472,6 +472,8 @@ pub(super) unsafe fn same(
         });
         alike
             && unclear.into_iter().all(|(typid, values)| {
+                // A small value can have a huge text, and everybody waits for a receiver.
+                super::function_rights::refuse_left();
                 types::with_texts(typid, values, distinct_text, |[a, b]| a == b)
             })
     }

@@ -330,6 +330,7 @@ unsafe fn hash(slot: *mut pg_sys::TupleTableSlot, columns: &[usize], in_full: bo
             let one = if *(*slot).tts_isnull.add(at) {
                 1
             } else if types::has_many_forms(att) {
+                super::function_rights::refuse_left();
                 types::with_texts(att.atttypid, [value], types::text, |[text]| {
                     let text = pg_sys::Datum::from(text.as_ptr());
                     compat::datum_image_hash(text, false, -2).into()

@@ -419,10 +419,13 @@ impl Path {
             // Its session creates in a temporary one without any right to it.
             // SAFETY: likewise.
             let is_temporary = || unsafe { pg_sys::isAnyTempNamespace(schema) };
-            if schema == pg_sys::InvalidOid || is_temporary() || whole.contains(&quoted(&name)) {
+            if schema == pg_sys::InvalidOid
+                || is_temporary()
+                || whole.contains(&(quoted(&name), schema))
+            {
                 continue;
             }
-            whole.push(quoted(&name));
+            whole.push((quoted(&name), schema));
             // Who owns it can give himself the right again.
             // SAFETY: the schema exists.
             let creates = |role: &_| unsafe {
@@ -430,20 +433,25 @@ impl Path {
                     || compat::is_owner_of_schema(schema, *role)
             };
             if !in_use.iter().any(creates) && !namesakes::has_objects_of(schema, &others) {
-                safe.push(quoted(&name));
+                safe.push((quoted(&name), schema));
             } else {
                 open.push(schema);
             }
         }
-        let path = |mut schemas: Vec<Vec<u8>>| {
+        let path = |found: Vec<(Vec<u8>, pg_sys::Oid)>, role| {
+            // SAFETY: catalog look-ups of schemas that exist.
+            let may_use_any =
+                found.iter().any(|(_, schema)| unsafe { compat::may_use_schema(*schema, role) });
+            let mut schemas: Vec<_> = found.into_iter().map(|(name, _)| name).collect();
             // In the first place `current_schema()` would make it, and the transaction could not be prepared.
-            if schemas.is_empty() {
-                schemas.push(b"pg_catalog".to_vec());
+            if !may_use_any {
+                schemas.insert(0, b"pg_catalog".to_vec());
             }
             schemas.push(b"pg_temp".to_vec());
             c_text(&schemas.join(&b", "[..]))
         };
-        Self { changes, whole: path(whole), safe: path(safe), open, namesakes: OnceCell::new() }
+        let (whole, safe) = (path(whole, User::nobody().role()), path(safe, owner));
+        Self { changes, whole, safe, open, namesakes: OnceCell::new() }
     }
 }
 

@@ -202,7 +202,8 @@ fn workers_follow_the_path_of_the_database(a: &Arena) -> Result<()> {
          CREATE TABLE t(i int PRIMARY KEY); CREATE INDEX ON t(f(i))",
     )?;
     // The built-in one begins with "$user".
-    let paths = [("public", -1), ("rs_path", 1), ("rs_missing", -2), ("DEFAULT", 2)];
+    let paths =
+        [("public", -1), ("rs_path", 1), ("rs_missing", -2), ("pg_toast", -3), ("DEFAULT", 2)];
     let inserted = paths.iter().try_for_each(|(path, row)| {
         a.run(2, &format!("ALTER DATABASE {DATABASE} SET search_path = {path}"))?;
         session.run(&format!("INSERT INTO t VALUES ({row})"))?;

@@ -266,7 +266,7 @@ pub(crate) unsafe fn caller(table: pg_sys::Relation, until: &Settings) -> User {
     });
     shared_caches::begin(Turn { owner, is_needy: needy });
     with_path(owner, |path| {
-        LAST.set((path.whole != path.safe).then_some(relid));
+        LAST.set((!path.open.is_empty()).then_some(relid));
         set(if needy { &path.whole } else { &path.safe });
     });
     let user = if needy { User::nobody() } else { User::confined(owner) };
@@ -321,12 +321,16 @@ pub(crate) unsafe fn call<R>(table: pg_sys::Relation, work: impl FnOnce() -> R) 
 /// After an error while rows were applied: whether they may be taken if the same is tried again at once, because
 /// a function has not found what it names.
 pub(crate) fn is_worth_another_try(sqlstate: &[u8; 5]) -> bool {
-    let Some(table) = LAST.take() else { return false };
+    let Some(table) = LAST.take().filter(|last| *last == TABLE.get()) else { return false };
     NEEDY.with_borrow_mut(|tables| match sqlstate {
         // A function, a table or another object does not exist.
         b"42883" | b"42P01" | b"42704" => {
             let before = tables.insert(table, FUNCTIONS.load(Relaxed));
             TRIES_AGAIN.set(before.is_none_or(|known| known < AT_BEGIN.get()));
+            // The path was not the reason, and other rows need their owner's rights.
+            if !TRIES_AGAIN.get() {
+                tables.remove(&table);
+            }
             TRIES_AGAIN.get()
         }
         // It needs rights. The next time it has the owner's again.

@@ -19,6 +19,7 @@ checks!("role_settings":
     no_grant_of_a_definer_serves_a_query_for_all,
     workers_forget_a_custom_one_of_the_database,
     workers_follow_the_path_of_the_database,
+    no_error_takes_the_owners_rights,
 );
 
 /// Has a function of this role called in each kind of process. It fails where a condition does not hold.
@@ -213,5 +214,36 @@ fn workers_follow_the_path_of_the_database(a: &Arena) -> Result<()> {
         2,
         &format!("ALTER DATABASE {DATABASE} SET search_path = public; DROP OWNED BY rs_path"),
     )?;
+    inserted
+}
+
+/// A function that does not find something is tried as `PUBLIC`. That must not last if it was of no use.
+fn no_error_takes_the_owners_rights(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "rs_private")?;
+    a.run(1, "CREATE SCHEMA rs_open; GRANT ALL ON SCHEMA rs_open TO PUBLIC; CREATE ROLE rs_other")?;
+    session.run(
+        "REVOKE ALL ON SCHEMA rs_private FROM PUBLIC;
+         CREATE FUNCTION helper(int) RETURNS int IMMUTABLE RETURN $1;
+         CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN helper($1); END';
+         CREATE TABLE t(i int PRIMARY KEY, c regclass); CREATE INDEX ON t(f(i));
+         CREATE TABLE plain(c regclass, pad text)",
+    )?;
+    let admin = super::failing::admin(a, 1)?;
+    admin.run("CREATE TABLE rs_open.here()")?;
+    a.run(1, &format!("ALTER DATABASE {DATABASE} SET search_path = rs_private, rs_open"))?;
+    // The large row goes to a worker, as those with functions do.
+    let wrong =
+        ["plain VALUES ('rs_open.here', repeat('x', 20000))", "t VALUES (0, 'rs_open.here')"];
+    let inserted = (1..).zip(wrong).try_for_each(|(row, wrong)| {
+        session.run(&format!("INSERT INTO t VALUES ({row})"))?;
+        session.refused(&format!("INSERT INTO {wrong}"))?;
+        session.run(&format!("INSERT INTO t VALUES (-{row})"))?;
+        Ok(())
+    });
+    admin.run("DROP TABLE rs_open.here")?;
+    a.run(1, &format!("ALTER DATABASE {DATABASE} SET search_path = public; DROP SCHEMA rs_open, rs_private CASCADE"))?;
     inserted
 }

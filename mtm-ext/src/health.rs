@@ -151,8 +151,6 @@ pub fn refused(caught: &Caught, may_be_of_user: bool) {
     }
     let now = proc::now();
     let why = Text::new(&caught.message);
-    // So the server says, in every language, that the text of a value exceeds 1 GB.
-    let is_too_large = caught.message.starts_with("invalid memory alloc request size");
     let recent = shmem::health(|health| {
         let refusals = &mut health.refusals;
         if now.since(refusals.last) > TOGETHER_US {
@@ -161,7 +159,7 @@ pub fn refused(caught: &Caught, may_be_of_user: bool) {
         }
         refusals.recent = refusals.recent.saturating_add(1);
         refusals.last = now;
-        if !may_be_of_user && !is_too_large {
+        if !may_be_of_user {
             if refusals.in_a_row == 0 {
                 refusals.row_began = now;
             }

@@ -65,8 +65,6 @@ thread_local! {
     static HIDDEN: RefCell<Vec<Hidden>> = const { RefCell::new(Vec::new()) };
     /// The type of the value that is being read.
     static READ: Cell<Option<Oid>> = const { Cell::new(None) };
-    /// Whether one is being read; after an ERROR, whether one was.
-    static IS_UNREAD: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Runs `work`, which reads values of a type as they are.
@@ -83,15 +81,7 @@ pub(crate) fn unchecked<R>(typid: Oid, work: impl FnOnce() -> R) -> R {
 /// Runs `work`, which reads values of a type whose domains are hidden.
 pub(super) fn reading<R>(typid: Oid, work: impl FnOnce() -> R) -> R {
     let _read = Flag::set(&READ, Some(typid));
-    IS_UNREAD.set(true);
-    let value = work();
-    IS_UNREAD.set(false);
-    value
-}
-
-/// After an ERROR: whether it is that of an input function. Some refuse a client's value with an internal error.
-pub(crate) fn could_not_read() -> bool {
-    IS_UNREAD.take()
+    work()
 }
 
 /// The server prepares a call: an ERROR if that may be for a domain that has come into the value's type since the others

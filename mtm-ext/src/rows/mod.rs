@@ -60,9 +60,7 @@ pub use apply::Applier;
 pub use conflicts::Catalog;
 pub use disabled_indexes::give_up_indexes;
 pub(crate) use disabled_indexes::{calls_functions, give_up, give_up_calling, has_given_up};
-pub(crate) use domains::{
-    could_not_read, has_checked_domains, refuse_new_checks, unchecked, without_checks,
-};
+pub(crate) use domains::{has_checked_domains, refuse_new_checks, unchecked, without_checks};
 pub use encode::{Encoded, MOVED, RowEncoder, Unshippable};
 pub(crate) use error::changed_meanwhile;
 pub use error::{Suspicious, digest_of_row, failed_row, failing_table, leave_row, row_with_digest};

@@ -367,6 +367,7 @@ fn apply(
     };
     apply_all(applier, gid, rows, &mut execute);
     applier.finish();
+    rows::leave_row();
     let notifications = applier.notifications();
     notify::check(&notifications);
     let work = applier.work();
@@ -546,7 +547,9 @@ fn failed(gid: &Gid, caught: &Caught) {
         CANCELED => lost_conflict(gid),
         _ => caught.clone(),
     };
-    health::refused(&caught, rows::could_not_read() || function_rights::may_be_of_user());
+    // The server's own types and indexes refuse some values with an internal error.
+    let may_be_of_value = caught.sqlstate == *b"XX000" && rows::failing_table() != 0;
+    health::refused(&caught, may_be_of_value || function_rights::may_be_of_user());
     note_suspect(&caught);
     dmq::give_reason(*gid, caught);
     machine::feed_if(Input::ApplyFailed(*gid), |state| forget_mine(state, gid));

@@ -22,17 +22,17 @@ checks!("exact_values":
 fn search_queries_keep_their_shape(a: &Arena) -> Result<()> {
     a.run(
         1,
-        r"CREATE TYPE r_search AS (q tsquery, c regconfig);
-          CREATE TABLE r_searches(id int, q tsquery, qs tsquery[], s r_search);
-          INSERT INTO r_searches SELECT id, q, ARRAY[q, NULL], ROW(q, 'simple')::r_search FROM unnest(ARRAY[
+        r"CREATE TYPE ev_search AS (q tsquery, c regconfig);
+          CREATE TABLE ev_searches(id int, q tsquery, qs tsquery[], s ev_search);
+          INSERT INTO ev_searches SELECT id, q, ARRAY[q, NULL], ROW(q, 'simple')::ev_search FROM unnest(ARRAY[
             '', 'a & (b & c)', 'a <2> b <-> c', '(a | b) & !(c <3> (d <-> e)) | !!f', $$'it''s \\ ä':*AD <0> x:BC$$, 'a'::tsquery || 'bb',
             plainto_tsquery('simple', repeat('w ', 60))]::tsquery[]) WITH ORDINALITY AS all_of(q, id)",
     )?;
-    let stored = "SELECT id, md5(tsquerysend(q) || tsquerysend(qs[1]) || tsquerysend((s).q)) FROM r_searches ORDER BY id";
+    let stored = "SELECT id, md5(tsquerysend(q) || tsquerysend(qs[1]) || tsquerysend((s).q)) FROM ev_searches ORDER BY id";
     a.same(stored)?;
     // Without a key they are found by their values.
     for id in a.ids() {
-        a.run(id, "UPDATE r_searches SET id = id + 1")?;
+        a.run(id, "UPDATE ev_searches SET id = id + 1")?;
     }
     a.same(stored).map(drop)
 }
@@ -53,11 +53,11 @@ fn computed_values_find_their_rows(a: &Arena) -> Result<()> {
         "pg_current_snapshot()",
     ];
     for (at, value) in values.iter().enumerate() {
-        a.run(1, &format!("CREATE TABLE r_made{at} AS SELECT {value} AS v, 0 AS n"))?;
+        a.run(1, &format!("CREATE TABLE ev_made{at} AS SELECT {value} AS v, 0 AS n"))?;
         for id in [2, 1, 3] {
-            a.on(id)?.run(&format!("UPDATE r_made{at} SET n = n + 1")).context(*value)?;
+            a.on(id)?.run(&format!("UPDATE ev_made{at} SET n = n + 1")).context(*value)?;
         }
-        a.expect(&format!("SELECT n FROM r_made{at}"), "3")?;
+        a.expect(&format!("SELECT n FROM ev_made{at}"), "3")?;
     }
     Ok(())
 }
@@ -70,18 +70,28 @@ fn no_value_makes_a_node_leave(a: &Arena) -> Result<()> {
     }
     let session = a.on(1)?;
     session.run(
-        "CREATE TABLE r_unread(v tsvector); CREATE CAST (bytea AS tsvector) WITHOUT FUNCTION",
+        "CREATE TABLE ev_unread(v tsvector); CREATE CAST (bytea AS tsvector) WITHOUT FUNCTION",
     )?;
     session.run(
-        r"CREATE TEMP TABLE r_odd AS SELECT '\x01000000050000006161020002000100'::bytea::tsvector",
+        r"CREATE TEMP TABLE ev_odd AS SELECT '\x01000000050000006161020002000100'::bytea::tsvector",
     )?;
     session.run("DROP CAST (bytea AS tsvector)")?;
+    // An index can fail so on one node alone.
+    session.run(
+        "CREATE TABLE ev_bloom(v int) WITH (autovacuum_enabled = off);
+         CREATE INDEX ev_too_large ON ev_bloom USING brin (v int4_bloom_ops(n_distinct_per_range = 100000))",
+    )?;
+    for id in [1, 2] {
+        a.run(id, "SELECT brin_desummarize_range('ev_too_large', 0)")?;
+    }
     let generation = "SELECT gen_num FROM mtm.status()";
     let (before, begun) = (a.same(generation)?, std::time::Instant::now());
     // A node that is at fault leaves when it has refused for a second.
     while begun.elapsed().as_secs() < 3 {
-        let refused = session.refused("INSERT INTO r_unread TABLE r_odd")?;
-        ensure!(refused.state == "XX000", "{refused}");
+        for insert in ["INSERT INTO ev_unread TABLE ev_odd", "INSERT INTO ev_bloom VALUES (1)"] {
+            let refused = session.refused(insert)?;
+            ensure!(refused.state == "XX000", "{refused}");
+        }
     }
     a.expect(generation, &before)
 }

@@ -93,6 +93,7 @@ fn no_value_makes_a_node_leave(a: &Arena) -> Result<()> {
             ensure!(refused.state == "XX000", "{refused}");
         }
     }
+    session.run("DROP TABLE ev_bloom")?;
     a.expect(generation, &before)
 }
 

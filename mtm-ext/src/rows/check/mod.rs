@@ -215,6 +215,7 @@ impl Pending {
             if rel.is_null() {
                 return true;
             }
+            super::error::begin_row(relid);
             let rewritten = (*(*rel).rd_rel).relfilenode != group.storage;
             let mut is_done = true;
             match want {

@@ -119,7 +119,8 @@ impl Writing {
 
     fn piece(&mut self, payload: &[u8]) {
         let Some(file) = self.file.as_mut().filter(|_| !payload.is_empty()) else { return };
-        let result = u32::try_from(payload.len()).map_err(io::Error::other).and_then(|length| {
+        let too_large = |_| io::Error::new(io::ErrorKind::InvalidData, "a row has 4 GB or more");
+        let result = u32::try_from(payload.len()).map_err(too_large).and_then(|length| {
             file.write_all(&length.to_be_bytes())?;
             file.write_all(payload)
         });

@@ -99,14 +99,16 @@ impl Receiver {
                 Ok(())
             }
             Err(error) => {
-                let full = matches!(
-                    error.kind(),
-                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-                );
+                let sqlstate = match error.kind() {
+                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => b"53100",
+                    // No fault of this node's.
+                    io::ErrorKind::InvalidData => b"54000",
+                    _ => b"58030",
+                };
                 let why =
                     format!("could not keep a large transaction in a temporary file: {error}");
                 pgrx::log!("multimaster: refusing transaction {gid}: {why}");
-                self.refuse(gid, lsn, if full { *b"53100" } else { *b"58030" }, &why)
+                self.refuse(gid, lsn, *sqlstate, &why)
             }
         }
     }

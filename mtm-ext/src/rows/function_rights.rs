@@ -319,27 +319,24 @@ pub(crate) unsafe fn call<R>(table: pg_sys::Relation, work: impl FnOnce() -> R) 
 }
 
 /// After an error while rows were applied: whether they may be taken if the same is tried again at once, because
-/// a function has not found what it names.
-pub(crate) fn is_worth_another_try(sqlstate: &[u8; 5]) -> bool {
+/// a function has not found what it names. If this was the `first` try, what earlier transactions needed may be wrong.
+pub(crate) fn is_worth_another_try(sqlstate: &[u8; 5], first: bool) -> bool {
     let Some(table) = LAST.take().filter(|last| *last == TABLE.get()) else { return false };
-    NEEDY.with_borrow_mut(|tables| match sqlstate {
-        // A function, a table or another object does not exist.
-        b"42883" | b"42P01" | b"42704" => {
-            let before = tables.insert(table, FUNCTIONS.load(Relaxed));
-            TRIES_AGAIN.set(before.is_none_or(|known| known < AT_BEGIN.get()));
-            // The path was not the reason, and other rows need their owner's rights.
-            if !TRIES_AGAIN.get() {
-                tables.remove(&table);
-            }
-            TRIES_AGAIN.get()
+    // A function, a table or another object does not exist.
+    let is_missing = matches!(sqlstate, b"42883" | b"42P01" | b"42704");
+    if !is_missing && sqlstate != b"42501" {
+        return false;
+    }
+    let again = NEEDY.with_borrow_mut(|tables| {
+        // The whole path was of no use. The next time it has the owner's rights again.
+        if tables.remove(&table).is_some_and(|known| known >= AT_BEGIN.get()) {
+            return first;
         }
-        // It needs rights. The next time it has the owner's again.
-        b"42501" => {
-            tables.remove(&table);
-            false
-        }
-        _ => false,
-    })
+        tables.extend(is_missing.then(|| (table, FUNCTIONS.load(Relaxed))));
+        is_missing
+    });
+    TRIES_AGAIN.set(again);
+    again
 }
 
 /// An object on an owner's whole path that may be found in the place of another one, of a role that `is_foreign`.

@@ -21,7 +21,7 @@ use crate::pg::conn::{Conn, ConnError};
 use crate::pg::encoding::SqlText;
 use crate::pg::shmem::health::Values;
 use crate::pg::spi::Spi;
-use crate::pg::{bgworker, proc, shmem, sqlrun};
+use crate::pg::{bgworker, proc, shmem, sqlrun, xact};
 use crate::rows::{self, Suspicious};
 use crate::{cluster, durable, machine};
 use mtm_core::{GenNum, NodeId, NodeSet};
@@ -230,6 +230,10 @@ fn prepared_here() -> BTreeSet<String> {
 pub fn duplicate(oid: u32, detail: &str) -> Option<Suspicious> {
     let (values, _) = detail.rsplit_once(')')?;
     let found = sqlrun::in_transaction(|| {
+        // The query would wait for it, before the vote and where no cancel counts.
+        if !xact::try_lock_for_reading(oid.into()) {
+            return None;
+        }
         Spi::connect(|client| {
             let rows = client.select(UNIQUE_KEY, Some(1), &[Oid::from(oid).into(), detail.into()]);
             let row = rows.ok()?.next()?;

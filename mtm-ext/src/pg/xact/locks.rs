@@ -33,6 +33,12 @@ pub fn row_locked_relations() -> Vec<pg_sys::Oid> {
     relations
 }
 
+/// Takes a reader's lock on a relation, unless that means waiting.
+pub fn try_lock_for_reading(relation: pg_sys::Oid) -> bool {
+    // SAFETY: inside a transaction, whose end releases the lock.
+    unsafe { pg_sys::ConditionalLockRelationOid(relation, pg_sys::AccessShareLock.cast_signed()) }
+}
+
 /// Whether it holds that lock on this relation, which may be a catalog.
 pub fn has_row_lock(relation: pg_sys::Oid) -> bool {
     with_row_locks().contains(&relation)

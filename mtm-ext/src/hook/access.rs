@@ -155,6 +155,15 @@ fn end_on_drained() {
     }
 }
 
+/// The same before a commit that travels: a name can change within a statement, and connections for replication are let in
+/// without being counted.
+pub(super) fn end_writer_on_drained() {
+    if session::is_walsender() {
+        UNCOUNTED.set(true);
+    }
+    end_on_drained();
+}
+
 /// Clients are many and quick: after a moment without the network they would have taken the places of
 /// the connections that other nodes have lost, and keep them out.
 fn leave_room_for_nodes() {

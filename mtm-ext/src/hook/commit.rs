@@ -254,6 +254,9 @@ pub(super) fn xid_to_announce() -> Option<LocalXid> {
     }
     let wrote =
         cluster::replicates() && wrote_something_replicated() || other_databases::concerns_others();
+    if wrote {
+        super::access::end_writer_on_drained();
+    }
     wrote.then_some(xid)
 }
 

@@ -37,7 +37,10 @@ fn drained_for_everybody(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    a.run(1, "CREATE ROLE names_user LOGIN; CREATE TABLE names_rows(id int PRIMARY KEY)")?;
+    a.run(
+        1,
+        "CREATE ROLE names_user LOGIN REPLICATION; CREATE TABLE names_rows(id int PRIMARY KEY)",
+    )?;
     let before = open(a, 3, "names_user", "psql")??;
     let boss = admin(a, 3)?;
     let drain = || boss.one("SELECT mtm.drain(true)");
@@ -58,6 +61,23 @@ fn drained_for_everybody(a: &Arena) -> Result<()> {
         ensure!(looks.one("SELECT count(*) FROM mtm.status()")? == "1", "mtm_admin does not look");
         let refused = looks.refused("CREATE TABLE names_made()")?;
         ensure!(refused.state == "42501", "{refused}");
+        for write in ["lo_from_bytea(0, 'a')", "pg_notify('names', '')"] {
+            let renamed = format!("SELECT set_config('application_name', 'x', true), {write}");
+            for (how, query) in [
+                ("application_name=mtm_admin", renamed),
+                ("replication=database", format!("SELECT {write}")),
+            ] {
+                let mut psql = client("psql");
+                psql.args([
+                    "-X",
+                    "-c",
+                    &query,
+                    &format!("{} {how}", conninfo(a, 3, "names_user", "psql")?),
+                ]);
+                let said = String::from_utf8_lossy(&psql.output()?.stderr).into_owned();
+                ensure!(said.contains("drained"), "{how}, {query}: {said}");
+            }
+        }
         // The node's own connections are made anew.
         let nodes = "pg_stat_activity WHERE application_name = 'mtm_dmq' AND usesysid = 10 \
                      AND query LIKE '/* multimaster */ CALL mtm.dmq_receive%'";

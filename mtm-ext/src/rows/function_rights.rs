@@ -16,6 +16,7 @@
 use super::custom_settings::on_peer;
 use super::function_timeout::{self, Work};
 use super::namesakes::{self, Namesake};
+use super::needy_tables;
 use super::shared_caches::{self, Turn};
 use crate::pg::parse::{bytes, c_text, elements, quoted};
 use crate::pg::rights::{self, User};
@@ -50,15 +51,8 @@ thread_local! {
     static IS_PLAIN: Cell<bool> = const { Cell::new(false) };
     /// What was found for owners.
     static KNOWN: RefCell<HashMap<pg_sys::Oid, Path>> = RefCell::new(HashMap::new());
-    /// Tables whose functions need the whole path, as long as no function changes: so many changes were known then.
-    static NEEDY: RefCell<HashMap<pg_sys::Oid, u64>> = RefCell::new(HashMap::new());
     /// The table whose functions may be called now, or were last, if its owner's path lacks something.
     static LAST: Cell<Option<pg_sys::Oid>> = const { Cell::new(None) };
-    /// How often functions had changed when the transaction began. Within it, what was planned for a table with the whole
-    /// path must not go on with the owner's rights.
-    static AT_BEGIN: Cell<u64> = const { Cell::new(0) };
-    /// Whether the next transaction is the last one once more. Its own changes of functions must not make it begin for ever.
-    static TRIES_AGAIN: Cell<bool> = const { Cell::new(false) };
     /// Whether functions of users may be called now; after an ERROR, whether they could.
     static CALLS: Cell<bool> = const { Cell::new(false) };
     /// Whose they are, or were; 0 for those of a statement.
@@ -162,9 +156,7 @@ pub(crate) fn has_left_functions() -> bool {
 /// A transaction begins: nothing has been called in it.
 pub(crate) fn forget_calls() {
     function_timeout::forget();
-    if !TRIES_AGAIN.take() {
-        AT_BEGIN.set(FUNCTIONS.load(Relaxed));
-    }
+    needy_tables::begin();
     calls_ended();
 }
 
@@ -235,8 +227,6 @@ pub(crate) fn release_locks() {
 
 /// How often roles, schemas or the owner of the database have changed.
 static CHANGES: AtomicU64 = AtomicU64::new(0);
-/// How often functions have.
-static FUNCTIONS: AtomicU64 = AtomicU64::new(0);
 
 /// From now on this process finds nothing without its schema, unless it calls functions of a table.
 pub(crate) fn begin() {
@@ -261,9 +251,7 @@ pub(crate) unsafe fn caller(table: pg_sys::Relation, until: &Settings) -> User {
     // SAFETY: the caller's promise.
     let (relid, owner) = unsafe { ((*table).rd_id, (*(*table).rd_rel).relowner) };
     TABLE.set(relid);
-    let needy = NEEDY.with_borrow(|tables| {
-        !tables.is_empty() && tables.get(&relid).is_some_and(|known| *known >= AT_BEGIN.get())
-    });
+    let needy = needy_tables::meet(relid);
     shared_caches::begin(Turn { owner, is_needy: needy });
     with_path(owner, |path| {
         LAST.set((!path.open.is_empty()).then_some(relid));
@@ -319,24 +307,12 @@ pub(crate) unsafe fn call<R>(table: pg_sys::Relation, work: impl FnOnce() -> R) 
 }
 
 /// After an error while rows were applied: whether they may be taken if the same is tried again at once, because
-/// a function has not found what it names. If this was the `first` try, what earlier transactions needed may be wrong.
-pub(crate) fn is_worth_another_try(sqlstate: &[u8; 5], first: bool) -> bool {
+/// a function has not found what it names.
+pub(crate) fn is_worth_another_try(sqlstate: &[u8; 5]) -> bool {
     let Some(table) = LAST.take().filter(|last| *last == TABLE.get()) else { return false };
     // A function, a table or another object does not exist.
     let is_missing = matches!(sqlstate, b"42883" | b"42P01" | b"42704");
-    if !is_missing && sqlstate != b"42501" {
-        return false;
-    }
-    let again = NEEDY.with_borrow_mut(|tables| {
-        // The whole path was of no use. The next time it has the owner's rights again.
-        if tables.remove(&table).is_some_and(|known| known >= AT_BEGIN.get()) {
-            return first;
-        }
-        tables.extend(is_missing.then(|| (table, FUNCTIONS.load(Relaxed))));
-        is_missing
-    });
-    TRIES_AGAIN.set(again);
-    again
+    (is_missing || sqlstate == b"42501") && needy_tables::failed(table, is_missing)
 }
 
 /// An object on an owner's whole path that may be found in the place of another one, of a role that `is_foreign`.
@@ -512,7 +488,7 @@ fn register() {
         Cache::TSDICTOID,
     ];
     for cache in rights.into_iter().chain(objects) {
-        // SAFETY: the callback lives as long as the process and touches only atomics.
+        // SAFETY: the callback lives as long as the process and touches only a counter and a flag.
         unsafe {
             let none = pg_sys::Datum::from(0);
             pg_sys::CacheRegisterSyscacheCallback(cache as i32, Some(changed), none);
@@ -527,6 +503,6 @@ unsafe extern "C-unwind" fn changed(_arg: pg_sys::Datum, cache: i32, hash: u32) 
     }
     CHANGES.fetch_add(1, Relaxed);
     if cache == pg_sys::SysCacheIdentifier::PROCOID as i32 {
-        FUNCTIONS.fetch_add(1, Relaxed);
+        needy_tables::function_changed();
     }
 }

@@ -29,6 +29,7 @@ pub mod keys;
 pub mod large_objects;
 mod lock_wait;
 mod namesakes;
+pub(crate) mod needy_tables;
 mod nested_types;
 pub mod nobodys_name;
 mod object_names;

@@ -233,7 +233,7 @@ impl InPlace {
             }
             Err(caught)
                 if caught.sqlstate == LOCKED
-                    || function_rights::is_worth_another_try(&caught.sqlstate, true) =>
+                    || function_rights::is_worth_another_try(&caught.sqlstate) =>
             {
                 prepared::abort();
                 let_go(&gid);
@@ -320,12 +320,11 @@ fn perform(mine: &WorkerSlot, applier: &mut Applier, task: &[u8]) {
 /// Runs `body`, once more for each table whose functions have not found what they name. After an ERROR the
 /// transaction must be rolled back.
 pub fn trying_otherwise<R>(mut body: impl FnMut() -> R) -> Result<R, Caught> {
-    let mut first = true;
     loop {
         let outcome = bgworker::catching(AssertUnwindSafe(&mut body));
         match &outcome {
-            Err(caught) if function_rights::is_worth_another_try(&caught.sqlstate, first) => {
-                first = false;
+            Err(caught) if function_rights::is_worth_another_try(&caught.sqlstate) => {
+                rows::needy_tables::try_again();
                 commit_record::unmark_commit_record();
                 prepared::abort();
             }

@@ -265,7 +265,7 @@ fn try_once(slot: usize, applier: &mut Applier, message: &[u8]) -> proc::ProcNo 
     commit_record::unmark_commit_record();
     if let Err(caught) = outcome {
         prepared::abort();
-        function_rights::is_worth_another_try(&caught.sqlstate, true);
+        function_rights::is_worth_another_try(&caught.sqlstate);
         // The receiver tries again, and complains if that is of no use.
         pgrx::debug1!("multimaster: left to the receiver: {}", caught.message);
         receiver = answer(slot, false);

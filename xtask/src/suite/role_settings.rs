@@ -20,6 +20,7 @@ checks!("role_settings":
     workers_forget_a_custom_one_of_the_database,
     workers_follow_the_path_of_the_database,
     no_error_takes_the_owners_rights,
+    new_tables_need_an_open_schema,
 );
 
 /// Has a function of this role called in each kind of process. It fails where a condition does not hold.
@@ -246,4 +247,26 @@ fn no_error_takes_the_owners_rights(a: &Arena) -> Result<()> {
     admin.run("DROP TABLE rs_open.here")?;
     a.run(1, &format!("ALTER DATABASE {DATABASE} SET search_path = public; DROP SCHEMA rs_open, rs_private CASCADE"))?;
     inserted
+}
+
+/// They have other OIDs each time that a peer tries the transaction.
+fn new_tables_need_an_open_schema(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = owner(a, "rs_migration")?;
+    a.run(1, "CREATE ROLE rs_guest; GRANT ALL ON SCHEMA rs_migration TO PUBLIC")?;
+    session.run(
+        "CREATE FUNCTION helper(int) RETURNS int IMMUTABLE RETURN $1;
+         CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN helper($1); END'",
+    )?;
+    a.run(1, &format!("ALTER DATABASE {DATABASE} SET search_path = rs_migration"))?;
+    let migration = ["one", "two"].map(|name| {
+        format!("CREATE TABLE {name}(i int); CREATE INDEX ON {name}(f(i)); INSERT INTO {name} VALUES (1);")
+    });
+    let migrated = session.run(&migration.concat());
+    a.run(1, &format!("ALTER DATABASE {DATABASE} SET search_path = public"))?;
+    migrated?;
+    a.expect("SELECT count(*) FROM rs_migration.one, rs_migration.two", "1")?;
+    a.run(1, "DROP SCHEMA rs_migration CASCADE").map(drop)
 }

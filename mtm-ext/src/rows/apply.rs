@@ -1,6 +1,6 @@
 //! From bytes to rows, in an apply worker.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use mtm_logrep::ddl::{Message, Rows};
 use mtm_logrep::large_objects;
@@ -55,6 +55,8 @@ pub struct Applier {
     rewriting: usize,
     /// The transaction is committed elsewhere.
     is_committed: bool,
+    /// Descriptions of tables whose rows do without new indexes that call functions.
+    failing: HashSet<Box<[u8]>>,
     pending: Pending,
     changed: keys::Changed,
     /// What the transaction does to a user's.
@@ -94,6 +96,7 @@ impl Applier {
             owners_path: None,
             rewriting: 0,
             is_committed: false,
+            failing: HashSet::new(),
             changed: keys::Changed::default(),
             pending: Pending::default(),
             work: None,
@@ -128,6 +131,20 @@ impl Applier {
     pub fn unchecked(&mut self) {
         self.is_committed = true;
         self.pending.switch_off();
+    }
+
+    /// Functions of a table have failed, perhaps those of an index that was rolled back with its rows. Further tries take
+    /// such indexes out of use; `false` if they did already.
+    pub fn do_without_new_indexes(&mut self, table: u32) -> bool {
+        let before = self.failing.len();
+        let targets = self.targets.iter().filter(|(_, target)| target.relid.to_u32() == table);
+        self.failing.extend(targets.map(|(description, _)| description.clone()));
+        self.failing.len() > before
+    }
+
+    /// There are no further tries.
+    pub fn keep_new_indexes(&mut self) {
+        self.failing.clear();
     }
 
     /// What follows says which subtransaction it belongs to. Only what belongs to the transaction
@@ -633,6 +650,9 @@ impl Applier {
                     }
                     let lock = pg_sys::RowExclusiveLock as i32;
                     let rel = self.open_relation(table, lock);
+                    if self.failing.contains(&self.described[table as usize]) {
+                        super::disabled_indexes::give_up_new(rel);
+                    }
                     // Rewriting a row is no change of it.
                     let checked = self.rewriting > 0 && crate::ddl::was_emptied((*rel).rd_id);
                     let compares = super::operator_classes::may_call();

@@ -92,6 +92,24 @@ pub(crate) fn give_up_calling(table: Oid) {
     indexes.into_iter().filter(|index| calls_functions(*index)).for_each(give_up);
 }
 
+/// The same of those that the running transaction has made.
+///
+/// # Safety
+/// The table is open, and its indexes are not.
+pub(super) unsafe fn give_up_new(table: pg_sys::Relation) {
+    // SAFETY: inside a transaction; closed as it was opened.
+    let is_new = |index| unsafe {
+        let index = pg_sys::index_open(index, pg_sys::AccessShareLock as i32);
+        let row = &*(*index).rd_index;
+        let is_new = (*index).rd_createSubid != 0 && !row.indisprimary && !row.indisreplident;
+        pg_sys::index_close(index, pg_sys::NoLock as i32);
+        is_new
+    };
+    // SAFETY: the caller's promise.
+    let indexes = unsafe { oids(pg_sys::RelationGetIndexList(table)) };
+    indexes.into_iter().filter(|index| is_new(*index) && calls_functions(*index)).for_each(give_up);
+}
+
 /// Whether a relation is an index that may call functions of users: for what it has of rows, or for a type.
 pub(crate) fn calls_functions(relation: Oid) -> bool {
     // SAFETY: inside a transaction; closed as it was opened.

@@ -29,6 +29,7 @@ checks!("no_more_rights":
     cast_of_a_foreign_key,
     values_that_do_not_fit_their_column,
     values_that_do_not_fit_an_inner_type,
+    new_indexes_fail_later,
 );
 
 const SOON: Duration = Duration::from_secs(30);
@@ -494,4 +495,24 @@ fn values_that_do_not_fit_an_inner_type(a: &Arena) -> Result<()> {
     let rounded = eve.one("SELECT '(8.6,a,8.6)'::fields")?;
     ensure!(rounded == "(9,a,9)", "{rounded}");
     Ok(eve.run("DROP TABLE t, u; DROP TYPE fields, levels, level").map(drop)?)
+}
+
+/// They are gone again when the transaction has failed.
+fn new_indexes_fail_later(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let mended = fails_on_three(a, "n_at_once")?;
+    without_three(
+        a,
+        "CREATE TABLE n_fresh(id int PRIMARY KEY); CREATE INDEX n_fresh_i ON n_fresh (n_at_once(id));
+         INSERT INTO n_fresh VALUES (1), (2); UPDATE n_fresh SET id = 3 WHERE id = 2",
+    )?;
+    all_are_online(a)?;
+    let dead = "SELECT indexrelid::regclass FROM pg_index WHERE indrelid = 'n_fresh'::regclass AND NOT indislive";
+    let dead = a.ask(3, dead)?;
+    ensure!(dead == "n_fresh_i", "out of use: {dead}");
+    a.run(1, &mended)?;
+    a.run(3, "REINDEX INDEX n_fresh_i")?;
+    a.expect("SET enable_seqscan = off; SELECT sum(id) FROM n_fresh WHERE n_at_once(id) > 0", "4")
 }

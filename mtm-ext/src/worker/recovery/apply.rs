@@ -88,7 +88,7 @@ impl Replay {
         while let Err(caught) = self.with_each_compression(&mut body) {
             // It takes as long each time.
             let exceeded = function_timeout::is_exceeded();
-            if exceeded && gives_up_indexes() {
+            if exceeded && gives_up_indexes(&mut self.applier) {
                 continue;
             }
             // A function can raise what looks like a fault of this node, and that a passing trouble.
@@ -105,7 +105,7 @@ impl Replay {
             if is_of_function() || lasts && function_rights::may_be_to_blame() {
                 tries += 1;
                 let lasts = tries >= TRIES && proc::now().since(since) >= limit;
-                if lasts && gives_up_indexes() {
+                if lasts && gives_up_indexes(&mut self.applier) {
                     (tries, since) = (0, proc::now());
                     continue;
                 }
@@ -121,6 +121,7 @@ impl Replay {
             bgworker::handle_signals();
         }
         rows::shared_caches::do_without_differences(false);
+        self.applier.keep_new_indexes();
         if withdrawn {
             self.complained.clear();
             health::clear(Cause::Replay);
@@ -246,7 +247,7 @@ pub fn apply_committed(applier: &mut Applier, gid: &Gid, task: &[u8], done: impl
 }
 
 /// Does without the functions that may have failed. `false` if there are none, or this node has another trouble.
-fn gives_up_indexes() -> bool {
+fn gives_up_indexes(applier: &mut Applier) -> bool {
     let table = function_rights::called_for();
     let gives_up = || {
         bgworker::catching(|| rows::give_up_indexes(table)).unwrap_or_else(|_| {
@@ -256,7 +257,9 @@ fn gives_up_indexes() -> bool {
     };
     table != 0
         && spill::probe().is_ok()
-        && (gives_up() || !rows::shared_caches::do_without_differences(true))
+        && (gives_up()
+            || applier.do_without_new_indexes(table)
+                | !rows::shared_caches::do_without_differences(true))
 }
 
 pub(super) fn apply_rows(applier: &mut Applier, gid: &Gid, task: &[u8]) -> Option<Work> {

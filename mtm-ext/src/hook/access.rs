@@ -10,7 +10,7 @@
 
 use crate::api::clients;
 use crate::pg::callbacks::About;
-use crate::pg::{proc, session, shmem, sqlrun, xact};
+use crate::pg::{name_givers, proc, session, shmem, sqlrun, xact};
 use crate::transaction::statement_hooks;
 use crate::{cluster, guc, machine, report};
 use core::cell::Cell;
@@ -142,6 +142,9 @@ fn refuse_drained() -> ! {
 
 /// Anybody may look at a drained node as `mtm_admin`. Who gives up that name there is a new client.
 fn end_on_drained() {
+    if name_givers::was_given() {
+        UNCOUNTED.set(true);
+    }
     let closed = clients::is_closed();
     if !closed && !UNCOUNTED.get() || session::login().superuser {
         return;

@@ -10,6 +10,7 @@ use pgrx::pg_sys::{self, Oid};
 
 thread_local! {
     static PREVIOUS: Cell<pg_sys::GucStringAssignHook> = const { Cell::new(None) };
+    static WAS_GIVEN: Cell<bool> = const { Cell::new(false) };
     /// Each with the transaction for which he counts, if not for all.
     static GIVERS: RefCell<Vec<(Oid, Option<u32>)>> = const { RefCell::new(Vec::new()) };
 }
@@ -29,6 +30,11 @@ pub fn all() -> Vec<Oid> {
     })
 }
 
+/// Whether anybody has given the name since the last call, if only for a moment.
+pub fn was_given() -> bool {
+    WAS_GIVEN.take()
+}
+
 fn transaction() -> u32 {
     // SAFETY: a variable of this process, which has run a function.
     unsafe { compat::virtual_transaction(pg_sys::MyProc) }.1
@@ -39,6 +45,7 @@ unsafe extern "C-unwind" fn assign(name: *const c_char, extra: *mut c_void) {
     // SAFETY: the server's arguments; the setting still has its former value.
     unsafe {
         if !name.is_null() && CStr::from_ptr(name) == ADMIN_NAME {
+            WAS_GIVEN.set(true);
             note(rights::User::current());
         }
         if let Some(previous) = PREVIOUS.get() {

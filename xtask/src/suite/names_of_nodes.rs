@@ -57,6 +57,8 @@ fn drained_for_everybody(a: &Arena) -> Result<()> {
             before.run(&format!("SET application_name = {name}"))?;
             ensure!(drain()? == clients, "{name}: a client is taken for a node");
         }
+        before.run("SELECT set_config('application_name', 'mtm_admin', true)")?;
+        ensure!(before.run("SELECT 1").is_err(), "a client that was not counted goes on");
         let looks = open(a, 3, "names_user", "mtm_admin")??;
         ensure!(looks.one("SELECT count(*) FROM mtm.status()")? == "1", "mtm_admin does not look");
         let refused = looks.refused("CREATE TABLE names_made()")?;

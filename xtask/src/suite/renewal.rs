@@ -72,5 +72,23 @@ fn protected_from_now_on(a: &Arena) -> Result<()> {
     own.expect("SELECT gen_num FROM mtm.status()", &generation)?;
     all_online(&own)?;
     report.witness.check(&own, "renewed")?;
+    lockers_follow(&own)?;
     own.cluster.destroy()
+}
+
+/// A client that locks tables again and again keeps its sessions on the other nodes.
+fn lockers_follow(own: &Arena) -> Result<()> {
+    let (locker, three) = (own.cluster.node(1)?.connect()?, own.cluster.node(3)?);
+    let protected = "SELECT DISTINCT ssl::text FROM pg_stat_ssl JOIN pg_locks USING (pid) WHERE relation = 'renewed'::regclass";
+    for (mode, expected) in [("disable", "false"), ("require", "true")] {
+        let way = format!("{} sslmode={mode}", three.conninfo());
+        admin(own, 2)?.run(&format!("SELECT mtm.set_conninfo(3, '{way}')"))?;
+        until(&format!("a locker connects with sslmode={mode}"), GO_ON_WITHIN, || {
+            locker.run("BEGIN; LOCK renewed")?;
+            let seen = own.ask(3, protected);
+            locker.run("COMMIT")?;
+            Ok((seen? == expected).then_some(()))
+        })?;
+    }
+    Ok(())
 }

@@ -4,6 +4,7 @@ use super::orders::{Answer, Order};
 use super::sessions::{self, IDLE_US};
 use crate::pg::conn::{Conn, ConnError, CopyIn};
 use crate::pg::proc::{self, Interest};
+use crate::pg::shmem;
 use mtm_core::{Instant, NodeId, NodeSet};
 
 /// A proxy's commits write nothing that anybody needs.
@@ -12,8 +13,10 @@ const PREPARE: &str = concat!(
     known_from_library!("PROCEDURE pg_temp.mtm_lock_proxy()", "lock_proxy_wrapper")
 );
 
-struct Link {
+pub(super) struct Link {
     node: NodeId,
+    /// See [`shmem::way`].
+    way: u32,
     conn: Conn,
     /// How many answers are still to come.
     open: usize,
@@ -32,15 +35,16 @@ pub(super) struct Links {
 impl Links {
     /// Before an order to lock: the members to which there is no link.
     pub(super) fn missing(&mut self, members: NodeSet) -> NodeSet {
-        if self.idle.take().is_some_and(|since| proc::now().since(since) >= IDLE_US) {
-            self.all.clear();
+        if let Some(since) = self.idle.take() {
+            let is_recent = proc::now().since(since) < IDLE_US;
+            self.all.retain(|link| is_recent && link.way == shmem::way(link.node));
         }
         self.all.retain_mut(|link| members.contains(link.node) && link.look().is_ok());
         self.all.iter().fold(members, |missing, link| missing.without(link.node))
     }
 
-    pub(super) fn add(&mut self, node: NodeId, conn: Conn) {
-        self.all.push(Link { node, conn, open: 0, last: Answer::Done, is_sent: true });
+    pub(super) fn add(&mut self, link: Link) {
+        self.all.push(link);
     }
 
     /// The proxies have no locks any more, and end by themselves if that stays so.
@@ -102,8 +106,9 @@ impl Link {
 }
 
 /// Starts a proxy on another node.
-pub(super) fn connect(node: NodeId) -> Result<Conn, ConnError> {
+pub(super) fn connect(node: NodeId) -> Result<Link, ConnError> {
+    let way = shmem::way(node);
     let mut conn = sessions::connect(node, PREPARE)?;
     conn.start_copy("CALL pg_temp.mtm_lock_proxy()")?;
-    Ok(conn)
+    Ok(Link { node, way, conn, open: 0, last: Answer::Done, is_sent: true })
 }

@@ -80,8 +80,8 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
         STATEMENTS.with_borrow_mut(|all| all.push(Statement { number, part, tables: oids }));
         let members = shmem::other_members();
         for node in LINKS.with_borrow_mut(|links| links.missing(members)) {
-            if let Ok(conn) = links::connect(node) {
-                LINKS.with_borrow_mut(|links| links.add(node, conn));
+            if let Ok(link) = links::connect(node) {
+                LINKS.with_borrow_mut(|links| links.add(link));
             }
         }
         let (ticket, since) = shmem::row_locks(|locks| {

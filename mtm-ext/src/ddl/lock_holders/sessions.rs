@@ -20,6 +20,8 @@ const PREPARE: &str =
 
 struct Session {
     node: NodeId,
+    /// See [`shmem::way`].
+    way: u32,
     conn: Conn,
     waits: bool,
     /// When it was given work.
@@ -40,12 +42,15 @@ impl Sessions {
             let _ = write!(call, "{byte:02x}");
         }
         call.push_str("', 'hex'))");
-        self.all.retain(|session| proc::now().since(session.used) < IDLE_US);
+        self.all.retain(|session| {
+            proc::now().since(session.used) < IDLE_US && session.way == shmem::way(session.node)
+        });
         for node in members.iter() {
+            let way = shmem::way(node);
             if !self.all.iter().any(|session| session.node == node)
                 && let Ok(conn) = connect(node, PREPARE)
             {
-                self.all.push(Session { node, conn, waits: false, used: proc::now() });
+                self.all.push(Session { node, way, conn, waits: false, used: proc::now() });
             }
         }
         self.all.retain_mut(|session| {

@@ -86,9 +86,9 @@ fn fill_with_sources<'a>(
         !source.stays_empty || sides.trusted || source.owner == reader.owner
     };
     loop {
-        for source in lent.extract_if(.., |source| !may_read(view, source)) {
-            refresh(sides, source, NO_DATA)?;
-            unfilled.push(source);
+        while let Some(at) = lent.iter().position(|source| !may_read(view, source)) {
+            refresh(sides, lent[at], NO_DATA)?;
+            unfilled.push(lent.remove(at));
         }
         let Err(error) = refresh(sides, view, "") else { return Ok(()) };
         let message = error.root_cause().to_string();

@@ -34,7 +34,7 @@ const SAMPLES: usize = 20;
 /// What is wrong with a table whose file is damaged on a node.
 const UNREADABLE: &str = "cannot be read";
 const DAMAGED: &str =
-    "Its file is damaged: docs/checking.md says how to mend it from the other nodes.";
+    "Its file may be damaged: docs/checking.md says how to mend it from the other nodes.";
 /// Tables that are named one by one.
 const NAMED: usize = 10;
 /// Objects with other definitions that are remembered.

@@ -105,10 +105,10 @@ pub fn detail(loser: Gid, winner: Gid, application: &str, contested: Option<Cont
 /// The key of the row, if its table has one and it can be read at once.
 fn key(contested: Contested) -> Option<String> {
     let (block, place, written_by) = contested.row.filter(|(_, place, _)| *place != 0)?;
-    let (table, lock) = (pg_sys::Oid::from(contested.relation), pg_sys::AccessShareLock as i32);
+    let table = pg_sys::Oid::from(contested.relation);
     // SAFETY: inside a transaction, whose end releases the lock; the table is closed as it was opened.
     unsafe {
-        if !pg_sys::ConditionalLockRelationOid(table, lock)
+        if !crate::pg::xact::try_lock_for_reading(table)
             || pg_sys::get_rel_relkind(table) as u8 != pg_sys::RELKIND_RELATION
         {
             return None;

@@ -24,6 +24,8 @@ const IDLE_US: u64 = 5_000_000;
 /// A session on another node.
 struct Peer {
     node: NodeId,
+    /// See [`shmem::way`].
+    way: u32,
     conn: Conn,
     used: Instant,
 }
@@ -126,7 +128,10 @@ fn others(known: &Known) -> Vec<i64> {
 
 impl Peers {
     fn ask(&mut self, node: NodeId, known: &Known) -> Result<Option<i64>, ConnError> {
-        self.sessions.retain(|peer| proc::now().since(peer.used) < IDLE_US);
+        let way = shmem::way(node);
+        self.sessions.retain(|peer| {
+            proc::now().since(peer.used) < IDLE_US && peer.way == shmem::way(peer.node)
+        });
         let mut conn = match self.sessions.iter().position(|peer| peer.node == node) {
             Some(at) => self.sessions.swap_remove(at).conn,
             None => {
@@ -139,7 +144,7 @@ impl Peers {
                      WHERE oid = pg_catalog.to_regclass($1) AND relkind = 'S' \
                      AND relpersistence <> 't' AND pg_catalog.pg_get_userbyid(relowner) = $2";
         let rows = conn.query(query, &[&known.name, &known.owner])?;
-        self.sessions.push(Peer { node, conn, used: proc::now() });
+        self.sessions.push(Peer { node, way, conn, used: proc::now() });
         Ok(rows.into_iter().flatten().flatten().next().and_then(|last| last.parse().ok()))
     }
 }

@@ -72,22 +72,32 @@ fn protected_from_now_on(a: &Arena) -> Result<()> {
     own.expect("SELECT gen_num FROM mtm.status()", &generation)?;
     all_online(&own)?;
     report.witness.check(&own, "renewed")?;
-    lockers_follow(&own)?;
+    sessions_follow(&own)?;
     own.cluster.destroy()
 }
 
-/// A client that locks tables again and again keeps its sessions on the other nodes.
-fn lockers_follow(own: &Arena) -> Result<()> {
+/// A client that locks tables, or dumps sequences, again and again keeps its sessions on the other nodes.
+fn sessions_follow(own: &Arena) -> Result<()> {
     let (locker, three) = (own.cluster.node(1)?.connect()?, own.cluster.node(3)?);
     let protected = "SELECT DISTINCT ssl::text FROM pg_stat_ssl JOIN pg_locks USING (pid) WHERE relation = 'renewed'::regclass";
+    own.run(1, "CREATE SEQUENCE renewed_numbers")?;
+    let dump = own.cluster.node(1)?.connect()?;
+    dump.run("SET application_name = pg_dump")?;
+    let of_dump = "SELECT ssl::text FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) \
+         WHERE query LIKE '%pg_sequence_last_value%' AND application_name = 'mtm_admin'";
     for (mode, expected) in [("disable", "false"), ("require", "true")] {
         let way = format!("{} sslmode={mode}", three.conninfo());
         admin(own, 2)?.run(&format!("SELECT mtm.set_conninfo(3, '{way}')"))?;
-        until(&format!("a locker connects with sslmode={mode}"), GO_ON_WITHIN, || {
+        until(&format!("they connect with sslmode={mode}"), GO_ON_WITHIN, || {
             locker.run("BEGIN; LOCK renewed")?;
             let seen = own.ask(3, protected);
             locker.run("COMMIT")?;
-            Ok((seen? == expected).then_some(()))
+            dump.run(
+                "SELECT FROM pg_sequence; SELECT last_value, is_called FROM public.renewed_numbers",
+            )?;
+            let seen = [seen?, own.ask(3, of_dump)?];
+            ensure!(seen == [expected; 2], "protected: {seen:?}");
+            Ok(Some(()))
         })?;
     }
     Ok(())

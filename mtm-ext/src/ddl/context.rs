@@ -3,6 +3,7 @@
 use super::impersonation::{self, Login};
 use super::settings::{Setting, always_travels, travels};
 use super::tablespace;
+use crate::pg::catalog::role_name;
 use crate::pg::parse::{bytes, c_text};
 use crate::pg::{bgworker, compat, placeholders, rights, role_settings, session, xact};
 use mtm_logrep::ddl::{Flags, Rows, Statement};
@@ -54,12 +55,6 @@ pub(crate) fn bootstrap_superuser() -> Vec<u8> {
         true => rights::FIRST_SUPERUSER.to_vec(),
         false => role_name(pg_sys::BOOTSTRAP_SUPERUSERID.into()),
     }
-}
-
-/// The name of a role.
-pub(super) fn role_name(role: pg_sys::Oid) -> Vec<u8> {
-    // SAFETY: raises an error for a role that is gone; otherwise returns a copy.
-    unsafe { bytes(pg_sys::GetUserNameFromId(role, false)) }
 }
 
 /// A statement as this session would execute it now.

@@ -63,7 +63,7 @@ fn refuse_former_name(setting: &[u8], value: &[u8]) {
         _ => return,
     };
     context::lock_name(role);
-    if context::role_name(role) != value {
+    if crate::pg::catalog::role_name(role) != value {
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
             format!("cannot replicate SET {} FROM CURRENT", String::from_utf8_lossy(setting)),

@@ -242,7 +242,7 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
         transaction_time,
         statement_time,
         session_user: context::identity().session_user,
-        current_user: context::role_name(owner.role()),
+        current_user: catalog::role_name(owner.role()),
         security_context: owner.security_context(),
         text: as_database(&format!("DO LANGUAGE plpgsql {}", quoted(&body))),
         settings: vec![

@@ -348,3 +348,9 @@ pub fn invalidate_plans() {
     // SAFETY: inside a transaction. The server keeps no plan when it hears of any change of a schema.
     unsafe { pg_sys::CacheInvalidateCatalog(pg_sys::NamespaceRelationId) };
 }
+
+/// The name of a role.
+pub(crate) fn role_name(role: Oid) -> Vec<u8> {
+    // SAFETY: raises an error for a role that is gone; otherwise returns a copy.
+    unsafe { parse::bytes(pg_sys::GetUserNameFromId(role, false)) }
+}

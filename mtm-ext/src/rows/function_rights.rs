@@ -251,7 +251,7 @@ pub(crate) unsafe fn caller(table: pg_sys::Relation, until: &Settings) -> User {
     // SAFETY: the caller's promise.
     let (relid, owner) = unsafe { ((*table).rd_id, (*(*table).rd_rel).relowner) };
     TABLE.set(relid);
-    let needy = needy_tables::meet(relid);
+    let needy = needy_tables::meet(relid, owner);
     shared_caches::begin(Turn { owner, is_needy: needy });
     with_path(owner, |path| {
         LAST.set((!path.open.is_empty()).then_some(relid));

@@ -1,17 +1,21 @@
 //! Needy tables: their functions find what they name only on the whole path ([`super::function_rights`]). Trying finds
 //! that out, and it holds until a function changes.
 
+use crate::pg::catalog;
 use core::cell::{Cell, RefCell};
 use pgrx::pg_sys::Oid;
 use std::collections::{BTreeSet, HashMap};
 
+/// Of a table and its owner. What a transaction makes has another OID in each try.
+type Name = [Vec<u8>; 2];
+
 #[derive(Default)]
 struct Tables {
     needy: BTreeSet<u32>,
-    /// The place of each table among those that this try has met.
-    met: HashMap<Oid, usize>,
-    /// Places of those that earlier tries have found needy. A table that the transaction makes has another OID each time.
-    found: BTreeSet<usize>,
+    /// Those that this try has met, as they were named then.
+    met: HashMap<Oid, Name>,
+    /// Those that earlier tries have found needy.
+    found: BTreeSet<Name>,
     tries_again: bool,
 }
 
@@ -39,10 +43,10 @@ pub(super) fn begin() {
 }
 
 /// Functions of a table are to be called: whether it is needy.
-pub(super) fn meet(table: Oid) -> bool {
+pub(super) fn meet(table: Oid, owner: Oid) -> bool {
     TABLES.with_borrow_mut(|tables| {
-        let next = tables.met.len();
-        if tables.found.contains(tables.met.entry(table).or_insert(next)) {
+        let name = || [catalog::qualified_name(table), catalog::role_name(owner)];
+        if tables.found.contains(tables.met.entry(table).or_insert_with(name)) {
             tables.needy.insert(table.to_u32());
         }
         tables.needy.contains(&table.to_u32())
@@ -53,12 +57,14 @@ pub(super) fn meet(table: Oid) -> bool {
 /// which it is at most twice for each table.
 pub(super) fn failed(table: Oid, is_missing: bool) -> bool {
     TABLES.with_borrow_mut(|tables| {
-        let Some(place) = tables.met.get(&table) else { return false };
+        let Some(name) = tables.met.get(&table) else { return false };
         match tables.needy.remove(&table.to_u32()) {
             // What an earlier transaction has needed may be wrong for this one.
-            true => !tables.found.contains(place),
+            true => !tables.found.contains(name),
             false => {
-                is_missing && tables.found.insert(*place) && tables.needy.insert(table.to_u32())
+                is_missing
+                    && tables.found.insert(name.clone())
+                    && tables.needy.insert(table.to_u32())
             }
         }
     })

@@ -3,7 +3,8 @@
 //! So each node keeps their numbers. A lock for the whole statement would keep the renaming waiting with a snapshot, for
 //! which the statement waits.
 
-use crate::ddl::context::{lock_name, role_name};
+use crate::ddl::context::lock_name;
+use crate::pg::catalog::role_name;
 use crate::pg::parse::c_text;
 use crate::report;
 use mtm_logrep::ddl::Statement;

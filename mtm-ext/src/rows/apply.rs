@@ -55,6 +55,8 @@ pub struct Applier {
     rewriting: usize,
     /// The transaction is committed elsewhere.
     is_committed: bool,
+    /// It has changed the schema.
+    has_statements: bool,
     /// Descriptions of tables whose rows do without new indexes that call functions.
     failing: HashSet<Box<[u8]>>,
     pending: Pending,
@@ -96,6 +98,7 @@ impl Applier {
             owners_path: None,
             rewriting: 0,
             is_committed: false,
+            has_statements: false,
             failing: HashSet::new(),
             changed: keys::Changed::default(),
             pending: Pending::default(),
@@ -118,6 +121,7 @@ impl Applier {
         self.rewriting = 0;
         crate::ddl::forget_emptied();
         self.is_committed = false;
+        self.has_statements = false;
         self.pending.begin();
         self.changed = keys::Changed::default();
         self.only = None;
@@ -134,8 +138,11 @@ impl Applier {
     }
 
     /// Functions of a table have failed, perhaps those of an index that was rolled back with its rows. Further tries take
-    /// such indexes out of use; `false` if they did already.
+    /// such indexes out of use; `false` if they did already, or there can be none.
     pub fn do_without_new_indexes(&mut self, table: u32) -> bool {
+        if !self.has_statements {
+            return false;
+        }
         let before = self.failing.len();
         let targets = self.targets.iter().filter(|(_, target)| target.relid.to_u32() == table);
         self.failing.extend(targets.map(|(description, _)| description.clone()));
@@ -230,6 +237,7 @@ impl Applier {
                         // Positions of sequences come from within statements, whose rows are not all here.
                         // SAFETY: inside the transaction; all tables are closed.
                         Ok(Message::Statement(_)) => unsafe {
+                            self.has_statements = true;
                             self.pending.check_undeferrable(&[]);
                         },
                         _ => {}
@@ -651,7 +659,8 @@ impl Applier {
                     let lock = pg_sys::RowExclusiveLock as i32;
                     let rel = self.open_relation(table, lock);
                     if self.failing.contains(&self.described[table as usize]) {
-                        super::disabled_indexes::give_up_new(rel);
+                        self.leave_path();
+                        super::disabled_indexes::give_up_new((*rel).rd_id);
                     }
                     // Rewriting a row is no change of it.
                     let checked = self.rewriting > 0 && crate::ddl::was_emptied((*rel).rd_id);

@@ -23,6 +23,14 @@ const CALLING: &str = "SELECT indexrelid FROM pg_catalog.pg_index AS i \
            AND EXISTS (SELECT FROM pg_catalog.pg_attribute \
              WHERE attrelid = indrelid AND attnum = ANY (indkey) AND atttypid >= 16384))";
 
+fn calling(table: Oid) -> Vec<Oid> {
+    let found = Spi::connect(|client| {
+        let rows = client.select(CALLING, None, &[table.into()])?;
+        rows.map(|row| row.get::<Oid>(1)).collect::<Result<Vec<_>, spi::Error>>()
+    });
+    found.unwrap_or_default().into_iter().flatten().collect()
+}
+
 /// Takes such indexes of a table out of use, after a transaction in which one of their functions may have failed was
 /// rolled back. Returns whether there was one.
 pub fn give_up_indexes(table: u32) -> bool {
@@ -35,11 +43,7 @@ pub fn give_up_indexes(table: u32) -> bool {
         // Those who write to it may go on: it does not matter any more what they put into the index.
         // SAFETY: a lock of this transaction.
         unsafe { pg_sys::LockRelationOid(table, pg_sys::ShareUpdateExclusiveLock as i32) };
-        let found = Spi::connect(|client| {
-            let rows = client.select(CALLING, None, &[table.into()])?;
-            rows.map(|row| row.get::<Oid>(1)).collect::<Result<Vec<_>, spi::Error>>()
-        });
-        let found: Vec<Oid> = found.unwrap_or_default().into_iter().flatten().collect();
+        let found = calling(table);
         found.iter().for_each(|index| give_up(*index));
         !found.is_empty()
     })
@@ -92,22 +96,16 @@ pub(crate) fn give_up_calling(table: Oid) {
     indexes.into_iter().filter(|index| calls_functions(*index)).for_each(give_up);
 }
 
-/// The same of those that the running transaction has made.
-///
-/// # Safety
-/// The table is open, and its indexes are not.
-pub(super) unsafe fn give_up_new(table: pg_sys::Relation) {
+/// The same of those that the running transaction has made. They are not open.
+pub(super) fn give_up_new(table: Oid) {
     // SAFETY: inside a transaction; closed as it was opened.
-    let is_new = |index| unsafe {
-        let index = pg_sys::index_open(index, pg_sys::AccessShareLock as i32);
-        let row = &*(*index).rd_index;
-        let is_new = (*index).rd_createSubid != 0 && !row.indisprimary && !row.indisreplident;
+    let is_new = |index: &Oid| unsafe {
+        let index = pg_sys::index_open(*index, pg_sys::AccessShareLock as i32);
+        let is_new = (*index).rd_createSubid != 0 && (*(*index).rd_index).indislive;
         pg_sys::index_close(index, pg_sys::NoLock as i32);
         is_new
     };
-    // SAFETY: the caller's promise.
-    let indexes = unsafe { oids(pg_sys::RelationGetIndexList(table)) };
-    indexes.into_iter().filter(|index| is_new(*index) && calls_functions(*index)).for_each(give_up);
+    sqlrun::as_own(|| calling(table)).into_iter().filter(is_new).for_each(give_up);
 }
 
 /// Whether a relation is an index that may call functions of users: for what it has of rows, or for a type.

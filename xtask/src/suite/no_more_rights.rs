@@ -503,9 +503,11 @@ fn new_indexes_fail_later(a: &Arena) -> Result<()> {
         return Ok(());
     }
     let mended = fails_on_three(a, "n_at_once")?;
+    a.run(1, "CREATE TABLE n_fresh(id int PRIMARY KEY); CREATE INDEX ON n_fresh (abs(id))")?;
     without_three(
         a,
-        "CREATE TABLE n_fresh(id int PRIMARY KEY); CREATE INDEX n_fresh_i ON n_fresh (n_at_once(id));
+        "CREATE INDEX n_fresh_i ON n_fresh (n_at_once(id)); CREATE INDEX ON n_fresh USING brin (id);
+         CREATE TABLE n_passing(LIKE n_fresh INCLUDING ALL); INSERT INTO n_passing VALUES (1); DROP TABLE n_passing;
          INSERT INTO n_fresh VALUES (1), (2); UPDATE n_fresh SET id = 3 WHERE id = 2",
     )?;
     all_are_online(a)?;

@@ -257,9 +257,9 @@ fn gives_up_indexes(applier: &mut Applier) -> bool {
     };
     table != 0
         && spill::probe().is_ok()
-        && (gives_up()
-            || applier.do_without_new_indexes(table)
-                | !rows::shared_caches::do_without_differences(true))
+        && (applier.do_without_new_indexes(table)
+            || gives_up()
+            || !rows::shared_caches::do_without_differences(true))
 }
 
 pub(super) fn apply_rows(applier: &mut Applier, gid: &Gid, task: &[u8]) -> Option<Work> {

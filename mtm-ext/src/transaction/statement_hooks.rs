@@ -95,8 +95,8 @@ unsafe extern "C-unwind" fn check_login(port: *mut Port, status: c_int) {
             crate::pg::role_settings::before_login();
             // Users' functions run in these sessions, and could log in as the nodes.
             compat::lend_scram_keys(false);
-        }
-        if session::is_of_nodes(&name) {
+            // With a missing one the owner of the database would lock administrators out.
+            crate::pg::bgworker::set_config(c"local_preload_libraries", c"");
             // A stream, or a comparison of all tables, may be one transaction for very long.
             timeouts::unlimited_transactions();
         }

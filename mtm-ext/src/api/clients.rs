@@ -2,7 +2,7 @@
 //! stopped.
 
 use crate::pg::spi::Spi;
-use crate::pg::{shmem, sqlrun};
+use crate::pg::{proc, shmem, sqlrun, xact};
 use crate::{cluster, machine};
 use core::sync::atomic::Ordering;
 use pgrx::prelude::*;
@@ -17,6 +17,18 @@ const CLOSED: u32 = 2;
 /// Whether new clients are refused because the node is emptied.
 pub fn is_closed() -> bool {
     shmem::header().draining.load(Ordering::Acquire) == CLOSED
+}
+
+/// A client logs in: `false` if new ones are refused. It is counted from here on, though it can put off the moment from
+/// which `pg_stat_activity` shows it.
+pub fn admit(database: u32) -> bool {
+    shmem::node(|state| {
+        let is_open = !is_closed();
+        if is_open {
+            state.mine().admitted = (proc::my_pid(), database);
+        }
+        is_open
+    })
 }
 
 /// Whether the node is being emptied.
@@ -42,12 +54,16 @@ fn drain(refuse: bool) -> i64 {
         let how = if refuse { "refuses new clients" } else { "sends clients elsewhere" };
         pgrx::log!("multimaster: this node {how}");
     }
-    let sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
+    let admitted =
+        shmem::node(|state| state.marked(xact::my_database(), |backend| backend.admitted));
+    let sessions = "SELECT count(*) + (SELECT count(*) FROM unnest($1) AS admitted \
+           WHERE admitted NOT IN (SELECT pid FROM pg_stat_activity WHERE datid IS NOT NULL)) \
+         FROM pg_stat_activity WHERE datname = current_database() \
          AND backend_type = 'client backend' AND pid <> pg_backend_pid() \
          AND application_name <> 'mtm_admin' \
          AND NOT (application_name IN ('mtm_check', 'mtm_dmq', 'mtm_receiver') \
                   AND EXISTS (SELECT FROM pg_roles WHERE oid = usesysid AND rolsuper))";
-    let count = sqlrun::as_own(|| Spi::get_one::<i64>(sessions));
+    let count = sqlrun::as_own(|| Spi::get_one_with_args::<i64>(sessions, &[admitted.into()]));
     count.ok().flatten().unwrap_or(0)
 }
 

@@ -101,11 +101,12 @@ pub fn login(application: &str, database: &dyn Fn() -> u32) {
         return;
     }
     let header = shmem::header();
-    let closed = clients::is_closed();
+    let database = database();
+    let closed = !clients::admit(database);
     if !closed && serves_for_sure() {
         return;
     }
-    if header.me().is_none() || database() != header.database.load(Ordering::Relaxed) {
+    if header.me().is_none() || database != header.database.load(Ordering::Relaxed) {
         return;
     }
     if closed {

@@ -72,6 +72,12 @@ pub fn pid_of(procno: ProcNo) -> i32 {
     }
 }
 
+/// Whether this process is in this slot, which may keep the pid of one that has ended.
+pub fn lives(procno: ProcNo, pid: i32) -> bool {
+    // SAFETY: no signal is sent.
+    pid != 0 && pid_of(procno) == pid && unsafe { libc::kill(pid, 0) } == 0
+}
+
 /// Why [`wait`] returned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Woken {

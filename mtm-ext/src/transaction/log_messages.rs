@@ -107,15 +107,5 @@ pub(crate) fn allowed(function: Oid) {
 
 /// Sessions of this database that may go on calling the server's own function.
 pub fn writers() -> Vec<i32> {
-    let database = xact::my_database();
-    shmem::node(|state| {
-        let goes_on = |(at, backend): (usize, &shmem::Backend)| {
-            let (pid, of) = backend.emits;
-            // SAFETY: no signal is sent. The place of a process that has ended may still have its number.
-            let lives =
-                || proc::pid_of(at as proc::ProcNo) == pid && unsafe { libc::kill(pid, 0) } == 0;
-            (pid != 0 && of == database && lives()).then_some(pid)
-        };
-        state.backends.iter().enumerate().filter_map(goes_on).collect()
-    })
+    shmem::node(|state| state.marked(xact::my_database(), |backend| backend.emits))
 }

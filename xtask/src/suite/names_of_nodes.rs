@@ -16,6 +16,8 @@ checks!("names_of_nodes":
     drained_for_everybody,
     nothing_old_is_read,
     writes_for_replication_travel,
+    a_slow_login_is_counted,
+    no_library_locks_administrators_out,
 );
 
 const NAMES: [&str; 3] = ["mtm_dmq", "mtm_receiver", "mtm_check"];
@@ -147,4 +149,50 @@ fn writes_for_replication_travel(a: &Arena) -> Result<()> {
     }
     a.expect("SELECT count(*) FROM names_copied", &NAMES.len().to_string())?;
     a.run(1, "DROP OWNED BY names_copier; DROP ROLE names_copier").map(drop)
+}
+
+/// `pg_stat_activity` shows it only when it is over.
+fn a_slow_login_is_counted(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let boss = admin(a, 3)?;
+    let counts = |clients: &str| {
+        until(&format!("{clients} clients are counted"), WITHIN, || {
+            Ok((boss.one("SELECT mtm.drain(false)")? == clients).then_some(()))
+        })
+    };
+    let logs_in = "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE classid = 'pg_database'::regclass \
+         AND (SELECT count(*) FROM pg_stat_activity AS a WHERE a.pid = pg_locks.pid AND datid IS NOT NULL) = 0";
+    let checked = || -> Result<()> {
+        counts("0")?;
+        let mut psql = client("psql");
+        psql.args(["-X", "-c", "", &a.cluster.node(3)?.conninfo()]);
+        let mut slow = psql
+            .env("PGOPTIONS", "-c post_auth_delay=300")
+            .stderr(std::process::Stdio::null())
+            .spawn()?;
+        let counted = counts("1");
+        until("the login is ended", WITHIN, || {
+            boss.run(logs_in)?;
+            Ok(slow.try_wait()?)
+        })?;
+        counted.and_then(|()| counts("0"))
+    };
+    let checked = checked();
+    boss.run("SELECT mtm.resume()")?;
+    checked
+}
+
+/// The owner of a database may name one that is not there.
+fn no_library_locks_administrators_out(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let boss = admin(a, 3)?;
+    let database = boss.one("SELECT current_database()")?;
+    boss.run(&format!("ALTER DATABASE {database} SET local_preload_libraries = missing"))?;
+    let second = admin(a, 3).map(drop);
+    boss.run(&format!("ALTER DATABASE {database} RESET local_preload_libraries"))?;
+    second
 }

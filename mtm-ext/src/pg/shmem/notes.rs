@@ -126,6 +126,8 @@ pub struct Backend {
     pub listens: i32,
     /// The process with this pid, in this database, has been allowed to write messages into the log because everybody was.
     pub emits: (i32, u32),
+    /// The process with this pid has been let into this database as a client. Its first commit takes that back.
+    pub admitted: (i32, u32),
     /// It is one of the announcements that are under way.
     pub under_way: bool,
     /// Since when.
@@ -229,6 +231,7 @@ impl Backend {
         of_nodes: 0,
         listens: 0,
         emits: (0, 0),
+        admitted: (0, 0),
         under_way: false,
         departed: Instant(0),
         rhythm: Rhythm::NONE,
@@ -411,6 +414,12 @@ impl NodeState {
         if let Some((procno, _)) = self.backend_of(gid) {
             self.refusals[procno as usize].get_or_insert(*refusal);
         }
+    }
+
+    /// The living processes whose `mark` has their pid and this database.
+    pub fn marked(&self, database: u32, mark: impl Fn(&Backend) -> (i32, u32)) -> Vec<i32> {
+        let goes_on = |(at, (pid, of))| (of == database && proc::lives(at, pid)).then_some(pid);
+        (0..).zip(self.backends.iter().map(mark)).filter_map(goes_on).collect()
     }
 
     /// Frees this process' place, or takes it for a transaction.

@@ -313,8 +313,15 @@ pub fn text() -> io::Result<String> {
 /// When it is none, or the data directory cannot be written.
 pub fn follow(text: &str) -> io::Result<()> {
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, "it is damaged");
-    let config = Config::parse(text).ok_or_else(damaged)?;
-    if copied()?.as_ref() != Some(&config) {
+    set_copied(&Config::parse(text).ok_or_else(damaged)?)
+}
+
+/// The same of one that has been read.
+///
+/// # Errors
+/// When the data directory cannot be written.
+pub fn set_copied(config: &Config) -> io::Result<()> {
+    if copied()?.as_ref() != Some(config) {
         config.write(CHANGED)?;
         fs::rename(path(CHANGED), path(COPIED))?;
         fs::File::open(sqlrun::data_directory())?.sync_all()?;

@@ -57,10 +57,7 @@ impl Renewal {
             Err(error) => {
                 self.not_before = proc::now().plus_us(RETRY_US);
                 if !core::mem::replace(&mut self.complained, true) {
-                    pgrx::log!(
-                        "multimaster: could not connect to node {node} with its new connection \
-                         string, the old connection stays: {error}"
-                    );
+                    complain(node, &error);
                 }
                 None
             }
@@ -79,4 +76,12 @@ impl Renewal {
     pub fn patience_us(&self) -> Option<u64> {
         self.next.is_some().then_some(LOOK_US)
     }
+}
+
+/// Says in the log that there is no successor.
+pub(super) fn complain(node: NodeId, error: &ConnError) {
+    pgrx::log!(
+        "multimaster: could not connect to node {node} with its new connection string, the old \
+         connection stays: {error}"
+    );
 }

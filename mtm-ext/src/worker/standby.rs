@@ -25,8 +25,17 @@ const CONNECT_S: u32 = 5;
 
 /// What was said last, so that nothing is said twice.
 struct Following {
-    conn: Option<Conn>,
+    conn: Option<Link>,
     said: String,
+}
+
+/// A session on the node.
+struct Link {
+    conn: Conn,
+    /// Its connection string.
+    way: String,
+    /// The last one that has led nowhere.
+    failed: String,
 }
 
 /// Runs until the standby is promoted.
@@ -62,13 +71,14 @@ impl Following {
     /// Asks once and keeps the answer. `false` if it is to be asked again soon.
     fn turn(&mut self, me: &str) -> Result<bool, String> {
         let origin = config::copied().map_err(|error| error.to_string())?;
-        let Some(origin) = origin else { return Ok(true) };
-        let conn = match &mut self.conn {
-            Some(conn) => conn,
+        let Some(mut origin) = origin else { return Ok(true) };
+        let link = match &mut self.conn {
+            Some(link) => link,
             none => none.insert(connect(&origin).map_err(|error| error.to_string())?),
         };
+        link.renew(&mut origin)?;
         let has = durable::offer().map_or(0, |offer| offer.number).cast_signed().to_string();
-        let rows = conn.query(ASK, &[me, &has]).map_err(|error| error.to_string())?;
+        let rows = link.conn.query(ASK, &[me, &has]).map_err(|error| error.to_string())?;
         let Some(row) = rows.into_iter().next() else {
             self.say(&format!("node {} keeps another standby ready", origin.me));
             return Ok(true);
@@ -84,10 +94,6 @@ impl Following {
             return Ok(true);
         }
         config::follow(&text).map_err(|error| error.to_string())?;
-        // The node may be reached in another way from now on.
-        if config::copied().is_ok_and(|now| now.as_ref().map(own_way) != Some(own_way(&origin))) {
-            self.conn = None;
-        }
         if !durable::keep_offer(&offer, &transactions, origin.me, origin.cluster_id) {
             return Ok(true);
         }
@@ -102,13 +108,41 @@ fn own_way(origin: &Config) -> &str {
     own.map_or("", |(_, conninfo)| conninfo)
 }
 
-fn connect(origin: &Config) -> Result<Conn, ConnError> {
+impl Link {
+    /// Follows `mtm.set_conninfo`, also without an offer or the node's log. If a string does not work from here, the
+    /// session stays, to hear of the next one.
+    fn renew(&mut self, origin: &mut Config) -> Result<(), String> {
+        let me = origin.me;
+        let asked = self
+            .conn
+            .query("SELECT conninfo FROM mtm.nodes() WHERE id = $1::int", &[&me.to_string()]);
+        let way = asked.map_err(|error| error.to_string())?.into_iter().flatten().flatten().next();
+        let Some(way) = way.filter(|way| !way.is_empty()) else { return Ok(()) };
+        origin
+            .nodes
+            .iter_mut()
+            .filter(|(node, _)| *node == me)
+            .for_each(|(_, old)| old.clone_from(&way));
+        config::set_copied(origin).map_err(|error| error.to_string())?;
+        match (way != self.way).then(|| connect(origin)) {
+            Some(Ok(link)) => *self = link,
+            Some(Err(error)) if way != self.failed => {
+                super::reconnect::complain(me, &error);
+                self.failed = way;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn connect(origin: &Config) -> Result<Link, ConnError> {
     let conninfo = own_way(origin);
     let extra = [("application_name", cluster::ADMIN), ("options", "-c statement_timeout=5s")];
     let mut conn = Conn::connect(conninfo, &extra, CONNECT_S.cast_signed())?;
     conn.limit_waits(Some(u64::from(CONNECT_S) * 1_000_000));
     conn.query(crate::pg::conn::REQUIRE_EXTENSION, &[])?;
-    Ok(conn)
+    Ok(Link { conn, way: conninfo.to_owned(), failed: String::new() })
 }
 
 /// Waits a moment until this server has the node's log up to `end`; tells whether it has.

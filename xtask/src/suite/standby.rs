@@ -18,6 +18,7 @@ checks!("standby":
     takes_its_nodes_place,
     a_failed_promotion_takes_nobody_out,
     readers_write_nothing_after_a_promotion,
+    all_follow_set_conninfo,
 );
 
 const READY: &str = "this standby can take the place of node 3";
@@ -222,4 +223,34 @@ fn readers_write_nothing_after_a_promotion(a: &Arena) -> Result<()> {
     let has = flat(&has?);
     ensure!(has == "same,f", "the promoted standby has {has}");
     Ok(())
+}
+
+/// Also the one that is not kept ready.
+fn all_follow_set_conninfo(a: &Arena) -> Result<()> {
+    let (cluster, first) = with_standby(a, "two-standbys", "")?;
+    let own = Arena::new(cluster);
+    let (node, port) = (own.cluster.node(1)?, free_port(&own)?);
+    let second = Server::new(8, &own.cluster.dir.join("second"), port);
+    let connect_as = |role: &str| {
+        let askers = format!(
+            "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'mtm_admin' AND usename = '{role}'"
+        );
+        until(&format!("both connect as {role}"), GO_ON_WITHIN, || {
+            own.expect(&askers, "2").map(Some)
+        })
+    };
+    let followed = || {
+        second.clone_from(node, "second")?;
+        second.configure(&[("port".to_owned(), port.to_string())])?;
+        second.start()?;
+        connect_as(DATABASE)?;
+        own.run(1, "CREATE ROLE successor SUPERUSER LOGIN")?;
+        own.run(1, &format!("SELECT mtm.set_conninfo(1, '{} user=successor')", node.conninfo()))?;
+        connect_as("successor")
+    };
+    let followed = followed();
+    first.kill()?;
+    second.kill()?;
+    own.cluster.destroy()?;
+    followed
 }

@@ -106,6 +106,8 @@ pub(super) fn give_up_new(table: Oid) {
         is_new
     };
     sqlrun::as_own(|| calling(table)).into_iter().filter(is_new).for_each(give_up);
+    // SAFETY: inside a transaction. Only this takes them off the open table's list.
+    unsafe { pg_sys::CommandCounterIncrement() };
 }
 
 /// Whether a relation is an index that may call functions of users: for what it has of rows, or for a type.

@@ -7,7 +7,7 @@
 
 use crate::locks::row_wait;
 use crate::locks::shared_rows::{is_shared, strength};
-use crate::pg::{compat, session, sys, xact};
+use crate::pg::{compat, next_hook, session, sys, xact};
 use crate::transaction::wal_records::LogRecord;
 use crate::transaction::{group_record, statement_hooks, writes_past_cluster};
 use core::ffi::{CStr, c_int, c_void};
@@ -24,15 +24,6 @@ type Execute = unsafe extern "C-unwind" fn(*mut pg_sys::PlanState) -> *mut pg_sy
 /// The server's own function for nodes that lock rows.
 static LOCK_ROWS: AtomicPtr<c_void> = AtomicPtr::new(core::ptr::null_mut());
 
-/// The server's functions without the guard that turns their errors into panics.
-mod server {
-    use super::{c_int, pg_sys};
-
-    unsafe extern "C-unwind" {
-        pub(super) fn standard_ExecutorStart(desc: *mut pg_sys::QueryDesc, flags: c_int);
-    }
-}
-
 /// Installs the hook. Only in `_PG_init` under `shared_preload_libraries`.
 pub fn init() {
     // SAFETY: _PG_init runs in the single-threaded postmaster; hooks are chained.
@@ -46,7 +37,7 @@ pub fn init() {
 unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
     // SAFETY: the server's arguments.
     unsafe {
-        PREVIOUS.unwrap_or(server::standard_ExecutorStart)(desc, flags);
+        next_hook::start(PREVIOUS, desc, flags);
         let only_explains = flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as c_int != 0;
         if !(*(*desc).plannedstmt).rowMarks.is_null() && !only_explains {
             watch(desc);

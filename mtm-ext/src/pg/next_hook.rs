@@ -22,6 +22,7 @@ mod server {
             dest: *mut pg_sys::DestReceiver,
             completion: *mut pg_sys::QueryCompletion,
         );
+        pub(super) fn standard_ExecutorStart(desc: *mut pg_sys::QueryDesc, flags: c_int);
         pub(super) fn standard_ExecutorEnd(desc: *mut pg_sys::QueryDesc);
         pub(super) fn standard_planner(
             query: *mut pg_sys::Query,
@@ -88,6 +89,20 @@ pub unsafe fn utility(previous: pg_sys::ProcessUtility_hook_type, call: Utility)
     let next = previous.unwrap_or(server::standard_ProcessUtility);
     // SAFETY: the caller's promise.
     unsafe { next(pstmt, query, read_only_tree, context, params, query_env, dest, completion) }
+}
+
+/// Starts a query.
+///
+/// # Safety
+/// As [`utility`], within an `ExecutorStart` hook.
+#[inline]
+pub unsafe fn start(
+    previous: pg_sys::ExecutorStart_hook_type,
+    desc: *mut pg_sys::QueryDesc,
+    flags: c_int,
+) {
+    // SAFETY: the caller's promise.
+    unsafe { previous.unwrap_or(server::standard_ExecutorStart)(desc, flags) }
 }
 
 /// Runs a query, as [`utility`] within an `ExecutorRun` hook.

@@ -2,7 +2,7 @@
 //! time, not when the table is made, which often gets its key a moment later.
 
 use super::own_tables::OWN_TABLES;
-use crate::pg::{catalog, compat, sqlrun, xact};
+use crate::pg::{catalog, compat, next_hook, sqlrun, xact};
 use crate::{ddl, guc};
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -23,11 +23,6 @@ thread_local! {
 
 static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
 
-unsafe extern "C-unwind" {
-    /// Without a guard: errors pass through our hook as the server made them.
-    fn standard_ExecutorStart(desc: *mut pg_sys::QueryDesc, flags: c_int);
-}
-
 /// Installs the hook. Only in `_PG_init` under `shared_preload_libraries`.
 pub fn init() {
     // SAFETY: at library load nothing runs beside us.
@@ -46,7 +41,7 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
         if changes && flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as c_int == 0 {
             look(plan);
         }
-        PREVIOUS.unwrap_or(standard_ExecutorStart)(desc, flags);
+        next_hook::start(PREVIOUS, desc, flags);
     }
 }
 

@@ -7,7 +7,7 @@
 
 use super::{statement_hooks, values_lists};
 use crate::pg::parse::{look_up, written_relations};
-use crate::pg::{callbacks, shmem, sqlrun};
+use crate::pg::{callbacks, next_hook, shmem, sqlrun};
 use crate::rows::keys;
 use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int};
@@ -50,10 +50,9 @@ static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
 
 /// The server's functions without the guard that turns their errors into panics.
 mod server {
-    use super::{c_int, pg_sys};
+    use super::pg_sys;
 
     unsafe extern "C-unwind" {
-        pub(super) fn standard_ExecutorStart(desc: *mut pg_sys::QueryDesc, flags: c_int);
         /// `storage/predicate.h`.
         pub(super) fn ReleasePredicateLocks(is_commit: bool, is_read_only_safe: bool);
         /// `storage/predicate.h`.
@@ -93,7 +92,7 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
         if is_first {
             (*(*desc).snapshot).snapXactCompletionCount = BEGINS;
         }
-        PREVIOUS.unwrap_or(server::standard_ExecutorStart)(desc, flags);
+        next_hook::start(PREVIOUS, desc, flags);
         if is_first {
             let was = core::mem::replace(&mut (*(*desc).snapshot).snapXactCompletionCount, USED);
             if was == BEGINS && has_news() {

@@ -14,11 +14,6 @@ static mut PREVIOUS_END: pg_sys::ExecutorEnd_hook_type = None;
 static mut PREVIOUS_UTILITY: pg_sys::ProcessUtility_hook_type = None;
 static mut PREVIOUS_CALL: pg_sys::fmgr_hook_type = None;
 
-// Without a guard.
-unsafe extern "C-unwind" {
-    fn standard_ExecutorStart(desc: *mut pg_sys::QueryDesc, flags: c_int);
-}
-
 thread_local! {
     /// Whether the query that is being started calls `set_config()`.
     static SETS: Cell<bool> = const { Cell::new(false) };
@@ -50,7 +45,7 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
     SETS.set(false);
     // SAFETY: the server's arguments.
     unsafe {
-        PREVIOUS_START.unwrap_or(standard_ExecutorStart)(desc, flags);
+        next_hook::start(PREVIOUS_START, desc, flags);
         let may_matter = !(*(*desc).plannedstmt).resultRelations.is_null() || SETS.get();
         if may_matter && flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY.cast_signed() == 0 {
             query_begins(desc);

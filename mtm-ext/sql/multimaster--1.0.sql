@@ -28,6 +28,9 @@ BEGIN
             UNION SELECT tableoid, oid, oprowner FROM pg_operator
             UNION SELECT tableoid, oid, typowner FROM pg_type
             UNION SELECT tableoid, oid, relowner FROM pg_class
+            -- The constructors of anybody's range belong to a superuser.
+            UNION SELECT p.tableoid, p.oid, typowner FROM pg_proc AS p JOIN pg_type AS t ON t.oid = prorettype
+                WHERE typtype IN ('r', 'm')
         ) AS s ON s.classid = d.classid AND s.objid = d.objid
         WHERE d.refclassid = 'pg_namespace'::regclass AND d.refobjid = 'mtm'::regnamespace
             AND d.classid <> 'pg_default_acl'::regclass AND s.refobjid = ANY (strangers);

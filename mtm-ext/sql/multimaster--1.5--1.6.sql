@@ -38,6 +38,9 @@ BEGIN
             UNION SELECT tableoid, oid, oprowner FROM pg_operator
             UNION SELECT tableoid, oid, typowner FROM pg_type
             UNION SELECT tableoid, oid, relowner FROM pg_class
+            -- The constructors of anybody's range belong to a superuser.
+            UNION SELECT p.tableoid, p.oid, typowner FROM pg_proc AS p JOIN pg_type AS t ON t.oid = prorettype
+                WHERE typtype IN ('r', 'm')
         ) AS s ON s.classid = d.classid AND s.objid = d.objid
         WHERE d.refclassid = 'pg_namespace'::regclass AND d.refobjid = 'mtm'::regnamespace
             AND d.classid <> 'pg_default_acl'::regclass AND s.refobjid = ANY (strangers);
@@ -212,7 +215,8 @@ DECLARE
 BEGIN
     WITH named AS (
         SELECT pg_proc.tableoid AS class, oid, proname AS name, rolsuper FROM pg_proc
-            CROSS JOIN LATERAL (SELECT rolsuper FROM pg_roles WHERE oid = proowner) AS owner
+            CROSS JOIN LATERAL (SELECT bool_and(rolsuper) AS rolsuper FROM pg_roles
+                WHERE oid IN (proowner, (SELECT typowner FROM pg_type WHERE oid = prorettype))) AS owner
             WHERE pronamespace = 'mtm'::regnamespace
         UNION ALL SELECT tableoid, oid, typname, false FROM pg_type
             WHERE typnamespace = 'mtm'::regnamespace AND typowner IN (SELECT oid FROM pg_roles WHERE NOT rolsuper)

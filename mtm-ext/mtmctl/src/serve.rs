@@ -24,7 +24,8 @@ const LOOK_AROUND: Duration = Duration::from_secs(5);
 const NOT_ASKED: &str = "the node cannot be asked; the log of mtmctl serve says why";
 /// Whether `mtmctl move` has closed the cluster. The owner of the database could make a function of that name.
 const MOVED: &str = "SELECT EXISTS (SELECT FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = p.pronamespace \
-     JOIN pg_roles AS r ON r.oid = p.proowner WHERE n.nspname = 'mtm_move' AND p.proname = 'refuse' AND r.rolsuper)";
+     JOIN pg_roles AS r ON r.oid = p.proowner WHERE n.nspname = 'mtm_move' AND p.proname = 'refuse' AND r.rolsuper \
+     AND p.prorettype = 'trigger'::regtype)";
 
 /// Options of `mtmctl serve`.
 #[derive(Debug, clap::Args)]

@@ -92,6 +92,18 @@ pub fn author(function: Oid) -> Option<Author> {
     Some(Author { is_superuser: is_superuser(owner), is_in_c: matches!(language, 12 | 13) })
 }
 
+/// Who owns a type, unless it is gone.
+pub fn owner_of_type(of: Oid) -> Option<Oid> {
+    let cache = pg_sys::SysCacheIdentifier::TYPEOID as i32;
+    // SAFETY: inside a transaction; the row is read before it is given back.
+    unsafe {
+        let row = core::ptr::NonNull::new(pg_sys::SearchSysCache1(cache, of.into()))?.as_ptr();
+        let owner = (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_type>()).typowner;
+        pg_sys::ReleaseSysCache(row);
+        Some(owner)
+    }
+}
+
 /// Who owns the database.
 pub fn owner_of_database() -> Oid {
     // SAFETY: a catalog look-up inside a transaction; the database that this process is connected to exists.

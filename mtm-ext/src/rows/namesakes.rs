@@ -3,8 +3,8 @@
 //! The server tells nobody which types, views or operators a function finds. But it has found something of each name on the
 //! origin of a row, so only what has a namesake can be something else here.
 
-use crate::pg::catalog;
 use crate::pg::parse::bytes;
+use crate::pg::{catalog, rights};
 use pgrx::pg_sys::{self, Oid};
 use std::collections::HashMap;
 
@@ -107,9 +107,26 @@ fn any(mut is_wanted: impl FnMut(Oid, &Columns) -> bool) -> bool {
     // SAFETY: inside a transaction; rows of these catalogs begin so.
     CATALOGS.map(Oid::from).into_iter().any(|class| unsafe {
         catalog::scan(class, None, [], core::ptr::null_mut(), |row| {
-            is_wanted(class, &*pg_sys::GETSTRUCT(row).cast())
+            let row = pg_sys::GETSTRUCT(row);
+            let mut object = row.cast::<Columns>().read();
+            if class == pg_sys::ProcedureRelationId {
+                object.owner = maker(&*row.cast());
+            }
+            is_wanted(class, &object)
         })
     }) || any_sequence(is_wanted)
+}
+
+/// Who has chosen a function's name and types. The constructors of anybody's range belong to a superuser, and stay in their
+/// schema when it moves.
+fn maker(function: &pg_sys::FormData_pg_proc) -> Oid {
+    const INTERNAL: Oid = Oid::from_u32(12);
+    let made = function.prorettype;
+    let constructs = function.prolang == INTERNAL
+        && made.to_u32() >= pg_sys::FirstNormalObjectId
+        // SAFETY: cache look-ups.
+        && unsafe { pg_sys::type_is_range(made) || pg_sys::type_is_multirange(made) };
+    constructs.then(|| rights::owner_of_type(made)).flatten().unwrap_or(function.proowner)
 }
 
 fn any_sequence(mut is_wanted: impl FnMut(Oid, &Columns) -> bool) -> bool {

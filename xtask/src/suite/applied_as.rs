@@ -36,6 +36,7 @@ checks!("applied_as":
     cursors_where_unlogged_rows_are_read,
     constants_when_a_node_leaves,
     temporary_schemas_on_the_path,
+    constructors_in_the_way,
 );
 
 /// Two roles who may create what they like, and functions that say in the server's log who calls them.
@@ -834,4 +835,27 @@ fn nobody_chooses_how_anothers_function_is_read(a: &Arena) -> Result<()> {
     )?;
     ensure!(hers.is_ok() == (major() < 18), "{hers:?}");
     a.run(1, GONE).map(drop)
+}
+
+/// Those of a range belong to a superuser, and stay behind when it moves to another schema.
+fn constructors_in_the_way(a: &Arena) -> Result<()> {
+    make_roles(a)?;
+    a.run(
+        1,
+        "CREATE SCHEMA ap_closed; GRANT ALL ON SCHEMA ap_closed TO ap_alice; SET ROLE ap_alice;
+         CREATE TYPE ap_closed.concat AS RANGE (subtype = text, multirange_type_name = ap_alice.many);
+         ALTER TYPE ap_closed.concat SET SCHEMA ap_alice;
+         CREATE FUNCTION ap_alice.shown(ap_alice.concat) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN public.ap_says(''cast''); END';
+         CREATE CAST (ap_alice.concat AS text) WITH FUNCTION ap_alice.shown AS IMPLICIT;
+         RESET ROLE; REVOKE ALL ON SCHEMA ap_closed FROM ap_alice;
+         CREATE FUNCTION ap_closed.f(v text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN concat(v, v); END';
+         CREATE TABLE ap_closed.t(v text PRIMARY KEY); CREATE INDEX ON ap_closed.t (ap_closed.f(v))",
+    )?;
+    let (said, session) = (Said::now(a), a.on(1)?);
+    session.run("ALTER DATABASE mtm SET search_path = ap_closed")?;
+    let inserted = session.run("INSERT INTO ap_closed.t VALUES ('a')");
+    session.run("ALTER DATABASE mtm SET search_path = public")?;
+    a.run(1, &format!("{GONE}; DROP SCHEMA ap_closed CASCADE"))?;
+    ensure!(said.since(a)?.is_empty(), "her cast was called");
+    Ok(inserted.map(drop)?)
 }

@@ -75,8 +75,12 @@ fn asked_over_http(a: &Arena) -> Result<()> {
     let (tool, three) = (tool(a)?, a.cluster.node(3)?);
     let one = a.cluster.node(1)?.conninfo();
     let port = free_ports(three.port + 40, 1, false)?;
+    // Whoever makes a range, its constructors belong to a superuser.
+    a.run(1, "CREATE SCHEMA mtm_move; CREATE TYPE mtm_move.refuse AS RANGE (subtype = int)")?;
     let _serves = serve(&tool, three, port)?;
-    becomes(port, "/online", 200)?;
+    let is_online = becomes(port, "/online", 200);
+    a.run(1, "DROP SCHEMA mtm_move CASCADE")?;
+    is_online?;
     a.run(3, "CREATE TABLE b_counted(id int)")?;
     for (path, parts) in [
         ("/health", &["\"level\":\"ok\"", "3 of 3 nodes are online"][..]),

@@ -20,6 +20,11 @@ checks!("schemas_of_others":
     tables_in_the_extensions_schema,
 );
 
+/// Leaves functions in schema `@` that belong to a superuser.
+const CONSTRUCTORS: &str = "CREATE SCHEMA aside; CREATE DOMAIN aside.checked AS text;
+    CREATE TYPE @.adjust_sequences AS RANGE (subtype = aside.checked, multirange_type_name = aside.many);
+    ALTER TYPE @.adjust_sequences SET SCHEMA aside";
+
 /// A database of its own on node 1, and a role that may create schemas there.
 struct Place<'a> {
     server: &'a Server,
@@ -73,6 +78,7 @@ fn not_taken_over(a: &Arena) -> Result<()> {
             ("CREATE TABLE @.t()", "TABLE @.t"),
             ("CREATE TYPE @.e AS ENUM ('a')", "TYPE @.e"),
             ("CREATE COLLATION @.c FROM \"C\"", "COLLATION @.c"),
+            (CONSTRUCTORS, "SCHEMA aside CASCADE"),
         ] {
             other.run(&make.replace('@', schema))?;
             let refused = boss.refused(&create)?;
@@ -129,6 +135,10 @@ fn taken_back_by_an_update(a: &Arena) -> Result<()> {
     let refused = boss.refused("ALTER EXTENSION multimaster UPDATE")?;
     ensure!(refused.state == "42501" && refused.detail.contains("mtm.drain(text)"), "{refused}");
     boss.run("ALTER FUNCTION mtm.drain(text) RENAME TO his")?;
+    other.run(&CONSTRUCTORS.replace('@', "mtm"))?;
+    let refused = boss.refused("ALTER EXTENSION multimaster UPDATE")?;
+    ensure!(refused.detail.contains("mtm.adjust_sequences(aside.checked"), "{refused}");
+    other.run("DROP SCHEMA aside CASCADE")?;
     boss.run("ALTER EXTENSION multimaster UPDATE")?;
     let said = boss.notices().concat();
     ensure!(said.contains("belonged to role \"others_since\""), "{said}");

@@ -550,16 +550,9 @@ fn exists(table: Oid) -> bool {
 
 /// Whether a type is there, and this user's.
 fn owns_type(of: Oid) -> bool {
-    // SAFETY: inside a transaction; the row is read before it is given back.
-    unsafe {
-        let row = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::TYPEOID as i32, of.into());
-        if row.is_null() {
-            return false;
-        }
-        let owner = (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_type>()).typowner;
-        pg_sys::ReleaseSysCache(row);
-        pg_sys::has_privs_of_role(pg_sys::GetUserId(), owner)
-    }
+    // SAFETY: a look-up inside a transaction.
+    crate::pg::rights::owner_of_type(of)
+        .is_some_and(|owner| unsafe { pg_sys::has_privs_of_role(pg_sys::GetUserId(), owner) })
 }
 
 const PARTNERS: &str = "SELECT CASE conrelid WHEN $2 THEN confrelid ELSE conrelid END \

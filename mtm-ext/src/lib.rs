@@ -97,6 +97,7 @@ extern "C-unwind" fn _PG_init() {
     rows::repair_policies::init();
     rows::planner_policies::init();
     rows::nobodys_name::init();
+    rows::found_functions::init();
     rows::init();
     rows::unidentified::init();
     rows::custom_settings::init();

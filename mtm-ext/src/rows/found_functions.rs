@@ -4,8 +4,9 @@
 //! say what the index has for them.
 
 use super::{function_rights, shared_caches};
+use crate::pg::next_hook;
 use crate::pg::parse::{bytes, elements};
-use crate::pg::rights::User;
+use crate::pg::rights::{self, User};
 use crate::report;
 use core::cell::Cell;
 use pgrx::pg_sys::{self, Oid};
@@ -16,12 +17,34 @@ thread_local! {
     static AUTHOR: Cell<Oid> = const { Cell::new(pg_sys::InvalidOid) };
 }
 
+static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
+
+/// Installs the hook.
+pub fn init() {
+    // SAFETY: at library load nothing runs beside us.
+    unsafe {
+        PREVIOUS = pg_sys::ExecutorStart_hook;
+        pg_sys::ExecutorStart_hook = Some(start);
+    }
+}
+
+/// A plain frame: errors of the executor pass through it as they are.
+unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: core::ffi::c_int) {
+    // SAFETY: the server's arguments, and the hook that was there before.
+    unsafe {
+        if shared_caches::needy_owner().is_some() {
+            check_reads((*desc).plannedstmt);
+        }
+        next_hook::start(PREVIOUS, desc, flags);
+    }
+}
+
 /// Before a function is called, by the table if it `is_first`. An ERROR if it, or something that it may find, is of a role
 /// that could act neither as the table's owner nor as that of the first one; or if it would give rights to what it finds.
 pub(crate) fn check(function: Oid, is_first: bool) {
     // A statement begins another turn; between turns no function of a user is called.
     let Some(table_owner) = shared_caches::needy_owner() else { return };
-    let Some((owner, lends_rights)) = look_up(function) else { return };
+    let Some(Function { owner, is_definer, has_path }) = look_up(function) else { return };
     if is_first {
         AUTHOR.set(owner);
     }
@@ -35,7 +58,9 @@ pub(crate) fn check(function: Oid, is_first: bool) {
     if is_foreign(owner) {
         refuse(class, function, "of another role is found by a function of an index");
     }
-    if lends_rights {
+    // Another role's may decide by `session_user` what the table's owner gets.
+    // SAFETY: a look-up inside a transaction.
+    if is_definer && !(has_path && unsafe { pg_sys::has_privs_of_role(table_owner, owner) }) {
         refuse(class, function, "of an index is SECURITY DEFINER");
     }
     if let Some(one) = function_rights::namesake(table_owner, is_foreign) {
@@ -43,13 +68,16 @@ pub(crate) fn check(function: Oid, is_first: bool) {
     }
 }
 
-/// Before a query of a function runs. Policies and views may show the table's owner less than the role that such a
-/// function has in his place: an ERROR if it reads through one.
+/// Policies, views and user mappings may show the table's owner less than the role that such a function has in his place, also
+/// as `session_user`: an ERROR if a query reads through one.
 ///
 /// # Safety
-/// A plan that is about to run.
-pub(crate) unsafe fn check_reads(plan: *const pg_sys::PlannedStmt) {
-    if shared_caches::needy_owner().is_none() || User::current().role() != User::nobody().role() {
+/// A plan that starts, or runs: a cursor can do that as two roles.
+#[pgrx::pg_guard]
+pub(crate) unsafe extern "C-unwind" fn check_reads(plan: *const pg_sys::PlannedStmt) {
+    if shared_caches::needy_owner().is_none()
+        || ![User::current().role(), rights::session_role()].contains(&User::nobody().role())
+    {
         return;
     }
     // SAFETY: the caller's promise; the range table keeps views, too. Look-ups inside a transaction.
@@ -57,7 +85,8 @@ pub(crate) unsafe fn check_reads(plan: *const pg_sys::PlannedStmt) {
         for entry in elements::<pg_sys::RangeTblEntry>((*plan).rtable) {
             let relation = (*entry).relid;
             if relation.to_u32() >= pg_sys::FirstNormalObjectId
-                && ((*entry).relkind as u8 == pg_sys::RELKIND_VIEW
+                && ([pg_sys::RELKIND_VIEW, pg_sys::RELKIND_FOREIGN_TABLE]
+                    .contains(&((*entry).relkind as u8))
                     || pg_sys::check_enable_rls(relation, pg_sys::InvalidOid, true)
                         == pg_sys::CheckEnableRlsResult::RLS_ENABLED.cast_signed())
             {
@@ -68,8 +97,14 @@ pub(crate) unsafe fn check_reads(plan: *const pg_sys::PlannedStmt) {
     }
 }
 
-/// The owner of a function, and whether it has his rights with its caller's path.
-fn look_up(function: Oid) -> Option<(Oid, bool)> {
+struct Function {
+    owner: Oid,
+    is_definer: bool,
+    /// Known of definers only.
+    has_path: bool,
+}
+
+fn look_up(function: Oid) -> Option<Function> {
     let cache = pg_sys::SysCacheIdentifier::PROCOID as i32;
     // SAFETY: a look-up inside a transaction; the row is read before it is given back. Settings are an array of texts,
     // which are laid out as bytes are.
@@ -85,7 +120,8 @@ fn look_up(function: Oid) -> Option<(Oid, bool)> {
                 .is_some_and(|all| all.iter().flatten().any(|one| one.starts_with(b"search_path=")))
         };
         let defined = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_proc>();
-        let found = (defined.proowner, defined.prosecdef && !has_path());
+        let (owner, is_definer) = (defined.proowner, defined.prosecdef);
+        let found = Function { owner, is_definer, has_path: is_definer && has_path() };
         pg_sys::ReleaseSysCache(row);
         Some(found)
     }

@@ -650,7 +650,14 @@ fn everybody_may_see_more_than_an_owner(a: &Arena) -> Result<()> {
          ALTER TABLE ap_guarded ENABLE ROW LEVEL SECURITY; CREATE POLICY every ON ap_guarded USING (true);
          CREATE POLICY but ON ap_guarded AS RESTRICTIVE TO ap_alice USING (false);
          CREATE VIEW ap_shown AS SELECT WHERE current_user <> 'ap_alice';
-         GRANT SELECT ON ap_guarded, ap_shown TO PUBLIC;
+         CREATE VIEW ap_served AS SELECT WHERE session_user <> 'ap_alice';
+         GRANT SELECT ON ap_guarded, ap_shown, ap_served TO PUBLIC;
+         RESET ROLE; CREATE FUNCTION ap_bob.ap_serves() RETURNS SETOF int SECURITY DEFINER SET search_path = pg_catalog
+           LANGUAGE sql AS $$ SELECT 1 WHERE session_user <> 'ap_alice' $$;
+         SET ROLE ap_alice; CREATE FUNCTION ap_as_her(query text) RETURNS SETOF record SECURITY DEFINER SET search_path = pg_catalog
+           LANGUAGE plpgsql AS 'BEGIN RETURN QUERY EXECUTE query; END';
+         CREATE FUNCTION ap_opens(query text) RETURNS text LANGUAGE plpgsql AS
+           $$ DECLARE c refcursor; BEGIN OPEN c FOR EXECUTE query; RETURN 'FETCH ' || quote_ident(c::text); END $$;
          SET ROLE ap_alice; CREATE FUNCTION ap_counts(what text) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$
            DECLARE n int; BEGIN
              IF current_setting('session_replication_role') = 'origin' THEN RETURN 1; END IF;
@@ -658,12 +665,22 @@ fn everybody_may_see_more_than_an_owner(a: &Arena) -> Result<()> {
              EXECUTE 'SELECT count(*) FROM ' || what INTO n; RAISE 'sees %', n; END $$;
          CREATE TABLE ap_asks(what text PRIMARY KEY); CREATE INDEX ON ap_asks(ap_counts(what))",
     )?;
-    for what in ["ap_guarded", "ap_shown"] {
+    let mut passed = Vec::new();
+    for (what, named) in [
+        ("ap_guarded", "ap_guarded"),
+        ("ap_shown", "ap_shown"),
+        ("ap_as_her(ap_opens('SELECT 1 FROM ap_guarded')) AS (i int)", "ap_guarded"),
+        ("ap_as_her('SELECT 1 FROM public.ap_served') AS (i int)", "ap_served"),
+        ("ap_bob.ap_serves()", "ap_serves"),
+    ] {
         let refused = a
             .on(1)?
-            .refused(&format!("SET ROLE ap_alice; INSERT INTO ap_asks VALUES ('{what}')"))?;
-        ensure!(refused.state == "42501" && refused.message.contains(what), "{refused}");
+            .refused(&format!("SET ROLE ap_alice; INSERT INTO ap_asks VALUES ($${what}$$)"))?;
+        if refused.state != "42501" || !refused.message.contains(named) {
+            passed.push(format!("{what}: {}", refused.message));
+        }
     }
+    ensure!(passed.is_empty(), "{passed:?}");
     a.run(1, GONE).map(drop)
 }
 

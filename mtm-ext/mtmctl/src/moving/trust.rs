@@ -169,6 +169,7 @@ pub(super) const PATH_OF_VIEW: &str = r#"SELECT set_config('search_path',
        AND n.nspname = CASE named WHEN '$user' THEN pg_get_userbyid(c.relowner)::text ELSE named END
        AND NOT EXISTS (SELECT FROM (SELECT proowner, pronamespace FROM pg_proc
            UNION SELECT typowner, pronamespace FROM pg_proc JOIN pg_type AS t ON t.oid = prorettype WHERE typtype IN ('r', 'm')
+           UNION SELECT relowner, relnamespace FROM pg_class
            UNION SELECT oprowner, oprnamespace FROM pg_operator
            UNION SELECT collowner, collnamespace FROM pg_collation
            UNION SELECT cfgowner, cfgnamespace FROM pg_ts_config

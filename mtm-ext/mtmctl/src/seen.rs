@@ -16,6 +16,8 @@ pub(crate) struct Seen {
     pub(crate) state: String,
     /// The cluster first, then its nodes.
     pub(crate) health: Vec<Line>,
+    /// When these lines came, by a session of their own.
+    pub(crate) health_at: Option<Instant>,
     pub(crate) metrics: Vec<Vec<String>>,
     /// The last minutes.
     pub(crate) moments: VecDeque<Moment>,
@@ -80,7 +82,8 @@ impl Seen {
 
     pub(crate) fn is_critical(&self) -> bool {
         let level = self.health.first().map(|line| &line.level);
-        !self.is_fresh() || level.is_none_or(|level| level == "critical")
+        let is_old = self.health_at.is_some_and(|at| at.elapsed() > HEALTH_FRESH);
+        !self.is_fresh() || is_old || level.is_none_or(|level| level == "critical")
     }
 }
 
@@ -98,6 +101,9 @@ pub(crate) const REMEMBERED: Duration = Duration::from_secs(300);
 
 /// What was seen before that is no news any more.
 pub(crate) const FRESH: Duration = Duration::from_secs(3);
+
+/// The same of all nodes, for which `mtm.health()` waits a while.
+pub(crate) const HEALTH_FRESH: Duration = Duration::from_secs(30);
 
 /// Sums since the server started.
 #[derive(Debug, Default, Clone, Copy)]

@@ -98,7 +98,9 @@ fn again_and_again(
 
 fn look_around(node: &Node, session: &mut Session, seen: &Mutex<Seen>) -> Result<()> {
     let health = session.ask(health(node))?;
-    lock(seen).health = health.into_iter().map(Line::of).map(for_everybody).collect();
+    let mut seen = lock(seen);
+    seen.health_at = Some(Instant::now());
+    seen.health = health.into_iter().map(Line::of).map(for_everybody).collect();
     Ok(())
 }
 
@@ -204,7 +206,7 @@ fn quoted(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::seen::{FRESH, REMEMBERED};
+    use crate::seen::{FRESH, HEALTH_FRESH, REMEMBERED};
 
     fn seen(accepts: bool) -> Seen {
         let health = ["", "ok", "3 of 3 \"nodes\"", ""].map(str::to_owned).to_vec();
@@ -267,5 +269,14 @@ mod tests {
         let seen = seen(true);
         let said = "[{\"node\":null,\"level\":\"ok\",\"problem\":\"3 of 3 \\\"nodes\\\"\",\"advice\":\"\"}]\n";
         assert_eq!(json(&seen.health), said);
+    }
+
+    #[test]
+    fn old_health_is_no_good_news() {
+        let mut seen = seen(true);
+        for (age, status) in [(LOOK_AROUND, 200), (HEALTH_FRESH + LOOK, 503)] {
+            seen.health_at = Instant::now().checked_sub(age);
+            assert_eq!(answer(&Method::GET, "/health", &seen).status, status);
+        }
     }
 }

@@ -36,8 +36,9 @@ fn is_stopping() -> bool {
     })
 }
 
-const END: &str = "WITH session AS MATERIALIZED (SELECT pid, application_name IN ('mtm_dmq', 'mtm_receiver', \
-     'mtm_check') OR pg_catalog.starts_with(query, $1) AS is_of_node \
+const END: &str = "WITH session AS MATERIALIZED (SELECT pid, (application_name IN ('mtm_dmq', 'mtm_receiver', \
+     'mtm_check') OR pg_catalog.starts_with(query, $1)) \
+     AND NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE oid = usesysid AND NOT rolsuper) AS is_of_node \
      FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend') \
      SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(pid)) FROM session \
      WHERE NOT EXISTS (SELECT FROM session WHERE NOT is_of_node)";

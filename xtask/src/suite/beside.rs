@@ -191,15 +191,17 @@ fn stops_when_the_last_client_has_gone(a: &Arena) -> Result<()> {
     }
     let three = a.cluster.node(3)?;
     a.run(1, "CREATE TABLE b_stops(id int PRIMARY KEY); CREATE TABLE b_waits(id int PRIMARY KEY)")?;
-    let client = a.on(3)?;
-    client.run("BEGIN; INSERT INTO b_stops VALUES (1)")?;
+    a.run(1, "CREATE ROLE b_last LOGIN; GRANT INSERT ON b_stops TO b_last")?;
+    let client = super::no_more_rights::session_of(a, 3, "b_last")?;
+    // No name makes it a node's.
+    client.run("SET application_name = mtm_dmq; BEGIN; INSERT INTO b_stops VALUES (1)")?;
     // For this one nodes have more sessions with each other.
     let other = a.on(1)?;
     other.run("BEGIN; ALTER TABLE b_waits ADD v int")?;
     let postmaster = three.postmaster().context("node 3 does not run")?;
     kill(Pid::from_raw(postmaster), Signal::SIGTERM)?;
     until("new clients are refused", SOON, || Ok(three.connect().is_err().then_some(())))?;
-    client.run("INSERT INTO b_stops VALUES (2); COMMIT")?;
+    client.run("SELECT pg_sleep(2); INSERT INTO b_stops VALUES (2); COMMIT")?;
     ensure!(a.ask(1, "SELECT count(*) FROM b_stops")? == "2", "the last client was not served");
     drop(client);
     let stopped =

@@ -221,6 +221,9 @@ const TAKES_OVER: &str =
     "-- If you trust what its present owner has put there with the rights of the new one: ";
 /// A repair has the rights of the owner that the object should have, and may run what its present one has written.
 const OWNER_FIRST: &str = "-- It has another owner on that node. Look at what he has put there, mend the owner, and compare again.";
+/// A grant would open rows that should be hidden.
+const POLICIES_FIRST: &str =
+    "-- Mend the table's row security and policies first, and compare again.";
 /// In place of the definition of a password.
 const HIDDEN: &str = "(not shown)";
 
@@ -355,6 +358,16 @@ const NEEDS_TWO: &str = "EXISTS (SELECT FROM related AS r WHERE r.name COLLATE \
 /// What somebody else has granted only he can grant or revoke.
 const GRANTOR: &str = r#"substring(d.object FROM '^grant by ((?:"[^"]*")+|[^" ]+) ')"#;
 
+/// Takes from a new object what default privileges may have given: the other nodes may have revoked it.
+const REVOKES: &str = "SELECT format('; REVOKE ALL ON %s %s FROM %s', k.word, regexp_replace(d.object COLLATE \"C\", k.kinds, ''), \
+       string_agg(DISTINCT g.name, ', ')) \
+     FROM (VALUES ('r', 'TABLE', '^((foreign )?table|(materialized )?view) '), ('S', 'SEQUENCE', '^sequence '), \
+       ('f', 'ROUTINE', '^(function|procedure|aggregate) '), ('n', 'SCHEMA', '^schema ')) AS k(letter, word, kinds) \
+     JOIN pg_default_acl ON defaclobjtype::text = k.letter CROSS JOIN aclexplode(defaclacl) AS a \
+     CROSS JOIN coalesce(nullif(a.grantee, 0)::regrole::text, 'PUBLIC') AS g(name) \
+     WHERE d.object COLLATE \"C\" ~ k.kinds AND a.grantee <> defaclrole AND g.name COLLATE \"C\" IS DISTINCT FROM o.name \
+     GROUP BY k.word, k.kinds";
+
 /// Names of all that leads to types or code of ordinary roles.
 const UNTRUSTED: &str = include_str!("definitions/untrusted.sql");
 /// Whether the statements of an object have one of them, and not as the beginning of a longer name.
@@ -368,7 +381,7 @@ pub fn texts(objects: &Differing) -> String {
     format!(
         "WITH d AS MATERIALIZED (\n{ALL}), owners AS MATERIALIZED ({OWNERS}), \
          untrusted AS MATERIALIZED (\n{UNTRUSTED}), related AS MATERIALIZED ({RELATED}) \
-         SELECT d.object, d.relation, d.definition, d.make, d.change, d.unmake, \
+         SELECT d.object, d.relation, d.definition, d.make || coalesce(({REVOKES}), ''), d.change, d.unmake, \
          coalesce({GRANTOR}, o.name), o.schema, ({IS_UNTRUSTED}), d.part_of \
          FROM d LEFT JOIN LATERAL ({OWNER}) AS o(name, schema) ON NOT {NEEDS_TWO} \
          WHERE d.object COLLATE \"C\" = ANY ({})",
@@ -486,7 +499,19 @@ pub fn findings<'a>(
     }
     indexes::rename(&mut found);
     columns::rename(&mut found);
+    hold_back_grants(&mut found);
     found
+}
+
+fn hold_back_grants(found: &mut [Finding]) {
+    let table = |one: &Finding| (one.on, one.relation.clone());
+    let unguarded: BTreeSet<_> =
+        found.iter().filter(|one| one.is(&["row security ", "policy "])).map(table).collect();
+    for one in found {
+        if one.is(&["grant "]) && one.expected.is_some() && unguarded.contains(&table(one)) {
+            POLICIES_FIRST.clone_into(&mut one.repair);
+        }
+    }
 }
 
 #[cfg(test)]

@@ -41,6 +41,7 @@ checks!("repairs":
     his_functions_make_no_table,
     xml_is_updated_as_it_is_stored,
     xml_without_a_key_is_told_apart,
+    no_repair_opens_what_was_closed,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -242,11 +243,12 @@ fn what_needs_his_code_is_advice(a: &Arena) -> Result<()> {
          CREATE POLICY p ON t USING ('{1}'::rep_b.d[] IS NULL); GRANT TRIGGER ON t TO rep_bob;
          CREATE DOMAIN own AS int CHECK (rep_b.who()); CREATE FUNCTION f(bool DEFAULT '{1}'::own[] IS NULL) RETURNS int RETURN 1;
          CREATE TABLE u(id int PRIMARY KEY, c text); CREATE TABLE tame(id int PRIMARY KEY DEFAULT 1);
+         CREATE TABLE paired(p pair); GRANT SELECT ON paired TO rep_bob;
          SET ROLE rep_bob; CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW WHEN ('{1}'::rep_b.d[] IS NULL)
            EXECUTE FUNCTION suppress_redundant_updates_trigger()",
         "SET search_path = rep_a; DROP VIEW v; DROP POLICY p ON t; DROP TRIGGER g ON t; DROP FUNCTION f;
          ALTER TABLE t ALTER b DROP DEFAULT; ALTER TABLE u ALTER c TYPE rep_b.e USING 'a';
-         ALTER TABLE tame ALTER id DROP DEFAULT; REVOKE ALL ON t FROM rep_bob",
+         ALTER TABLE tame ALTER id DROP DEFAULT; REVOKE ALL ON t, paired FROM rep_bob",
         &[
             ("trigger g on rep_a.t", ADVICE),
             ("policy p on rep_a.t", ADVICE),
@@ -254,7 +256,8 @@ fn what_needs_his_code_is_advice(a: &Arena) -> Result<()> {
             ("function rep_a.f(boolean)", ADVICE),
             ("column rep_a.u.c", ADVICE),
             ("default of column rep_a.tame.id", "ALTER"),
-            ("grant to rep_bob on table rep_a.t", "GRANT"),
+            ("grant to rep_bob on table rep_a.t", "-- Mend the table's row security"),
+            ("grant to rep_bob on table rep_a.paired", "GRANT"),
         ],
     )
 }
@@ -724,4 +727,45 @@ fn xml_without_a_key_is_told_apart(a: &Arena) -> Result<()> {
         r#"INSERT INTO rep_a.t VALUES ('<?xml version="1.0"?><a/>')"#,
         "rep_a.t",
     )
+}
+
+/// Not by default privileges, and not by a grant that comes before row security.
+fn no_repair_opens_what_was_closed(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, BOB)?;
+    a.run(
+        1,
+        "CREATE FUNCTION rep_a.f() RETURNS int RETURN 1; REVOKE ALL ON FUNCTION rep_a.f FROM PUBLIC;
+         CREATE VIEW rep_a.v AS SELECT 1; CREATE TABLE rep_a.t(id int PRIMARY KEY); CREATE SEQUENCE rep_a.s;
+         CREATE TABLE rep_a.guarded(e rep_b.e); ALTER TABLE rep_a.guarded ENABLE ROW LEVEL SECURITY;
+         GRANT SELECT ON rep_a.guarded TO rep_bob",
+    )?;
+    for kind in ["FUNCTIONS", "TABLES", "SEQUENCES"] {
+        a.run(
+            1,
+            &format!("ALTER DEFAULT PRIVILEGES IN SCHEMA rep_a GRANT ALL ON {kind} TO rep_bob"),
+        )?;
+    }
+    let admin = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?.patience(PATIENCE);
+    admin.run(
+        "DROP FUNCTION rep_a.f; DROP VIEW rep_a.v; DROP TABLE rep_a.t, rep_a.guarded; DROP SEQUENCE rep_a.s;
+         SET search_path = pg_catalog",
+    )?;
+    let find = "SELECT repair FROM mtm.compare_definitions() WHERE object ~ 'rep_a'";
+    let open = "SELECT relname FROM pg_class WHERE relnamespace = 'rep_a'::regnamespace AND NOT relrowsecurity
+                  AND has_table_privilege('rep_bob', oid, 'SELECT')
+                UNION SELECT 'f' WHERE has_function_privilege('rep_bob', to_regproc('rep_a.f'), 'EXECUTE')";
+    let mut opened = BTreeSet::new();
+    for _ in 0..ROUNDS {
+        for repair in admin.run(find)?.into_iter().flatten().flatten() {
+            mend(&admin, &repair)?;
+            opened.extend(admin.run(open)?.into_iter().flatten().flatten());
+        }
+    }
+    let left = admin.run(find)?;
+    a.run(1, "DROP SCHEMA rep_a, rep_b CASCADE; DROP OWNED BY rep_bob; DROP ROLE rep_bob")?;
+    ensure!(opened.is_empty() && left.is_empty(), "opened: {opened:?}; left: {left:?}");
+    Ok(())
 }

@@ -149,6 +149,8 @@ WITH parts AS (
      CROSS JOIN LATERAL pg_identify_object(o.class, o.oid, 0) AS i
      -- In quotes it is a part of some other name.
      WHERE regexp_replace(i.identity, '"[^"]*"', '""', 'g') !~ '(^|[ (,])pg_temp(_[0-9]+)?[.]'
+        -- In these the server leaves the quotes out.
+        OR i.type IN ('publication relation', 'publication namespace', 'user mapping')
 ), members AS (
     -- Of operator families. Which of them the server binds to a class depends on how they were added.
     SELECT m.family, m.slot, m.item,

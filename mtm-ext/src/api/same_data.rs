@@ -112,9 +112,9 @@ fn compare_definitions(
     let texts: Vec<_> = texts.into_iter().map(definitions::definitions).collect();
     for what in definitions::findings(&texts, |_| 0) {
         let (object, node) = (&what.object, what.on + 1);
-        if !HARMLESS.iter().any(|kind| object.starts_with(kind))
-            && !object.ends_with(" this database")
-        {
+        let is = |kinds: &[&str]| kinds.iter().any(|kind| object.starts_with(kind));
+        let is_of_database = is(&["grant ", "owner of "]) && object.ends_with(" this database");
+        if !is(&HARMLESS) && !is_of_database {
             let mut line = described(&what, node, 1);
             let repair = &what.repair;
             // That server may not have the function yet that lends a statement its owner's rights.

@@ -43,6 +43,9 @@ const POWERS: &str = "SELECT quote_ident(rolname), CASE WHEN rolsuper THEN 'SUPE
           UNION SELECT 'owner of the database' FROM pg_database WHERE datname = current_database() AND datdba = r.oid \
         ) AS more(power))) END FROM pg_roles AS r";
 
+/// What each role has got or lost on objects of the server and of other extensions, whose definitions are not compared.
+const GRANTS: &str = include_str!("changed_grants.sql");
+
 /// Characters of a statement that is proposed.
 const SHORT: usize = 200;
 
@@ -77,7 +80,8 @@ pub fn differences(conns: &mut [&mut Conn]) -> Result<Differences, (usize, ConnE
     let mut found = Differences::default();
     compare_definitions(conns, &mut found)?;
     let lines = &mut found.lines;
-    compare_powers(conns, lines)?;
+    compare_powers(conns, POWERS, lines)?;
+    compare_powers(conns, GRANTS, lines)?;
     if lines.is_empty() {
         compare_rows(conns, lines)?;
     }
@@ -134,10 +138,11 @@ fn compare_definitions(
 /// On other nodes a statement has the rights of the role with its user's name.
 fn compare_powers(
     conns: &mut [&mut Conn],
+    query: &str,
     lines: &mut Vec<String>,
 ) -> Result<(), (usize, ConnError)> {
     let mut first = BTreeMap::new();
-    for (node, rows) in (1..).zip(ask(conns, POWERS)?) {
+    for (node, rows) in (1..).zip(ask(conns, query)?) {
         for row in rows {
             let Ok([Some(role), Some(powers)]) = <[_; 2]>::try_from(row) else { continue };
             let (other, there) =

@@ -431,6 +431,16 @@ fn databases_that_differ(a: &Arena) -> Result<()> {
         refused(&["role app would gain rights", &format!("{more} on node 3")])?;
         trio.on(3)?.run("DROP ROLE app")?;
     }
+    trio.on(3)?.run("CREATE ROLE app")?;
+    for (what, whom) in [
+        ("EXECUTE ON FUNCTION pg_read_file(text)", "app"),
+        ("SELECT (rolpassword) ON pg_authid", "PUBLIC"),
+    ] {
+        trio.on(3)?.run(&format!("GRANT {what} TO {whom}"))?;
+        refused(&[&format!("role {whom} would gain rights")])?;
+        trio.on(3)?.run(&format!("REVOKE {what} FROM {whom}"))?;
+    }
+    trio.on(3)?.run("DROP ROLE app")?;
     trio.on(2)?.run("DROP ROLE app")?;
     trio.works()
 }

@@ -278,7 +278,7 @@ pub(crate) fn floors() -> Vec<(String, i64)> {
             }
         }
         if let Some(used) = used {
-            floors.push((as_utf8(&qualified_name(relid)), used));
+            floors.push((key(relid), used));
         }
     }
     floors
@@ -289,13 +289,21 @@ pub(crate) fn continue_behind(floors: &BTreeMap<String, (i64, i64)>) {
     super::adjust_all(None);
     let _superuser = Superuser::begin();
     for relid in all_sequences() {
-        let name = as_utf8(&qualified_name(relid));
+        let name = key(relid);
         let Some((least, most)) = floors.get(&name) else {
             continue;
         };
         let user = recorded(relid).map_or_else(|| definition(relid), |record| record.user);
         raise(relid, &user, user.later(*least, *most));
     }
+}
+
+/// How nodes name a sequence to each other. In `SQL_ASCII` its name may be no UTF-8, and must not become another one's.
+fn key(relid: pg_sys::Oid) -> String {
+    let name = qualified_name(relid);
+    let text = as_utf8(&name);
+    let is_lossy = text.contains(char::REPLACEMENT_CHARACTER) && text.as_bytes() != name;
+    if is_lossy { format!("?{}", name.escape_ascii()) } else { text }
 }
 
 fn all_sequences() -> Vec<pg_sys::Oid> {

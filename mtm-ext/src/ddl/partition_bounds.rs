@@ -85,6 +85,7 @@ pub(super) unsafe fn computed(
     unsafe {
         let (parent, spec) = limits((*pstmt).utilityStmt)?;
         let old = own_text(pstmt, query);
+        super::text_checks::check_meaning((*pstmt).utilityStmt, &old);
         let c = c_text(&old);
         let (_, own) = limits((*parse_one(&c)?).stmt)?;
         let from = usize::try_from((*own).location).ok()?;

@@ -140,6 +140,22 @@ unsafe fn by_relation(stmt: *mut pg_sys::Node) -> bool {
                 let operator = (*stmt.cast::<pg_sys::AlterOperatorStmt>()).opername;
                 object(ObjectType::OBJECT_OPERATOR, operator.cast())
             }
+            NodeTag::T_AlterStatsStmt => object(
+                ObjectType::OBJECT_STATISTIC_EXT,
+                (*stmt.cast::<pg_sys::AlterStatsStmt>()).defnames.cast(),
+            ),
+            NodeTag::T_AlterTSConfigurationStmt => object(
+                ObjectType::OBJECT_TSCONFIGURATION,
+                (*stmt.cast::<pg_sys::AlterTSConfigurationStmt>()).cfgname.cast(),
+            ),
+            NodeTag::T_AlterTSDictionaryStmt => object(
+                ObjectType::OBJECT_TSDICTIONARY,
+                (*stmt.cast::<pg_sys::AlterTSDictionaryStmt>()).dictname.cast(),
+            ),
+            NodeTag::T_AlterCollationStmt => object(
+                ObjectType::OBJECT_COLLATION,
+                (*stmt.cast::<pg_sys::AlterCollationStmt>()).collname.cast(),
+            ),
             NodeTag::T_RenameStmt => {
                 let s = stmt.cast::<pg_sys::RenameStmt>();
                 existing((*s).relation)

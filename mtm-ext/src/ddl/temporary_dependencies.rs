@@ -356,6 +356,7 @@ pub(super) unsafe fn named(
             | ObjectType::OBJECT_COLLATION
             | ObjectType::OBJECT_CONVERSION
             | ObjectType::OBJECT_DOMAIN
+            | ObjectType::OBJECT_DOMCONSTRAINT
             | ObjectType::OBJECT_FUNCTION
             | ObjectType::OBJECT_OPCLASS
             | ObjectType::OBJECT_OPERATOR

@@ -116,12 +116,24 @@ pub(super) fn within(wanted: bool, work: impl FnOnce()) {
         drop(scratch);
         remove_files();
     } else {
+        let before = temporary_schema();
         work();
+        if temporary_schema() != before {
+            // As by `current_schema()`. The server refuses to prepare that, and nobody else is to have it.
+            return applying::note_session();
+        }
     }
     // What was temporary is gone; or it was another session's, as with DROP OWNED, and is locked
     // as anything else.
     // SAFETY: a variable of this process' transaction.
     unsafe { pg_sys::MyXactFlags &= !(pg_sys::XACT_FLAGS_ACCESSEDTEMPNAMESPACE as i32) };
+}
+
+fn temporary_schema() -> pg_sys::Oid {
+    let [mut schema, mut toast] = [pg_sys::InvalidOid; 2];
+    // SAFETY: copies two variables of this process.
+    unsafe { pg_sys::GetTempNamespaceState(&raw mut schema, &raw mut toast) };
+    schema
 }
 
 /// Removes the files and buffers of temporary relations, which a transaction that is prepared

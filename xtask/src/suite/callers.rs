@@ -6,12 +6,14 @@ use super::no_more_rights::{role, session_of};
 use super::on_the_side::owner;
 use crate::cluster::Kind;
 use crate::session::Session;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 checks!("callers":
     another_name_at_commit,
     fetched_in_part,
     triggers_left_for_later,
+    no_worker_gets_a_temporary_schema,
+    temporary_objects_are_altered_here,
 );
 
 /// A session of a new role, whose function `f` every node executes.
@@ -95,4 +97,42 @@ fn triggers_left_for_later(a: &Arena) -> Result<()> {
         session.run("ROLLBACK")?;
     }
     a.expect("SELECT id FROM cal_late.audit ORDER BY id", "1;2")
+}
+
+/// `current_schema()` makes the one that stands first on the path.
+fn no_worker_gets_a_temporary_schema(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE TABLE cal_where(id int PRIMARY KEY)")?;
+    let refused = a.on(1)?.refused("SET search_path = pg_temp, public; ALTER TABLE cal_where ADD c name DEFAULT current_schema()")?;
+    ensure!(refused.state == "0A000" && refused.message.contains("temporary"), "{refused}");
+    // The path alone does no harm.
+    a.run(
+        1,
+        "SET search_path = pg_temp, public; ALTER TABLE cal_where ADD c int DEFAULT 1 CHECK (c > 0), ADD n serial;
+         CREATE INDEX ON cal_where(c); CREATE TABLE public.cal_like(LIKE cal_where INCLUDING ALL); GRANT SELECT ON cal_like TO PUBLIC;
+         CREATE VIEW public.cal_view AS TABLE cal_like; CREATE SCHEMA cal_with CREATE TABLE t(); ALTER TABLE cal_like RENAME TO cal_alike;
+         CREATE FUNCTION public.cal_one() RETURNS int LANGUAGE sql AS 'SELECT 1'; DROP TABLE cal_alike CASCADE",
+    )
+    .map(drop)
+}
+
+fn temporary_objects_are_altered_here(a: &Arena) -> Result<()> {
+    let session = a.on(1)?;
+    session.run(
+        "CREATE TEMP TABLE t(a int, b int); CREATE STATISTICS pg_temp.s ON a, b FROM t;
+         CREATE TEXT SEARCH CONFIGURATION pg_temp.c (COPY = simple); CREATE TEXT SEARCH DICTIONARY pg_temp.d (TEMPLATE = simple);
+         CREATE COLLATION pg_temp.o FROM \"C\"; CREATE DOMAIN pg_temp.m int CONSTRAINT k CHECK (true)",
+    )?;
+    for statement in [
+        "ALTER STATISTICS pg_temp.s SET STATISTICS 5",
+        "ALTER TEXT SEARCH CONFIGURATION pg_temp.c DROP MAPPING FOR word",
+        "ALTER TEXT SEARCH DICTIONARY pg_temp.d (accept = false)",
+        "ALTER COLLATION pg_temp.o REFRESH VERSION",
+        "COMMENT ON CONSTRAINT k ON DOMAIN pg_temp.m IS 'mine'",
+    ] {
+        session.run(statement).context(statement)?;
+    }
+    Ok(())
 }

@@ -440,6 +440,13 @@ fn databases_that_differ(a: &Arena) -> Result<()> {
         refused(&[&format!("role {whom} would gain rights")])?;
         trio.on(3)?.run(&format!("REVOKE {what} FROM {whom}"))?;
     }
+    trio.on(3)?.run(
+        "ALTER FUNCTION pg_sleep OWNER TO app; REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC",
+    )?;
+    refused(&["owner of pg_catalog.pg_sleep", "denied USAGE on plpgsql"])?;
+    trio.on(3)?.run(
+        "ALTER FUNCTION pg_sleep OWNER TO CURRENT_USER; GRANT USAGE ON LANGUAGE plpgsql TO PUBLIC",
+    )?;
     trio.on(3)?.run("DROP ROLE app")?;
     trio.on(2)?.run("DROP ROLE app")?;
     trio.works()

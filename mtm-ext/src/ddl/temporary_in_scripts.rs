@@ -119,8 +119,11 @@ pub(super) fn within(wanted: bool, work: impl FnOnce()) {
         let before = temporary_schema();
         work();
         if temporary_schema() != before {
-            // As by `current_schema()`. The server refuses to prepare that, and nobody else is to have it.
-            return applying::note_session();
+            // As by `current_schema()`. Nobody else is to have it, and it is refused unless it is committed.
+            applying::note_session();
+            if !applying::replays() {
+                return;
+            }
         }
     }
     // What was temporary is gone; or it was another session's, as with DROP OWNED, and is locked

@@ -362,7 +362,7 @@ const GRANTOR: &str = r#"substring(d.object FROM '^grant by ((?:"[^"]*")+|[^" ]+
 const REVOKES: &str = "SELECT format('; REVOKE ALL ON %s %s FROM %s', k.word, regexp_replace(d.object COLLATE \"C\", k.kinds, ''), \
        string_agg(DISTINCT g.name, ', ')) \
      FROM (VALUES ('r', 'TABLE', '^((foreign )?table|(materialized )?view) '), ('S', 'SEQUENCE', '^sequence '), \
-       ('f', 'ROUTINE', '^(function|procedure|aggregate) '), ('n', 'SCHEMA', '^schema ')) AS k(letter, word, kinds) \
+       ('f', 'ROUTINE', '^(function|procedure|aggregate) '), ('T', 'TYPE', '^type '), ('n', 'SCHEMA', '^schema ')) AS k(letter, word, kinds) \
      JOIN pg_default_acl ON defaclobjtype::text = k.letter CROSS JOIN aclexplode(defaclacl) AS a \
      CROSS JOIN coalesce(nullif(a.grantee, 0)::regrole::text, 'PUBLIC') AS g(name) \
      WHERE d.object COLLATE \"C\" ~ k.kinds AND a.grantee <> defaclrole AND g.name COLLATE \"C\" IS DISTINCT FROM o.name \
@@ -508,7 +508,9 @@ fn hold_back_grants(found: &mut [Finding]) {
     let unguarded: BTreeSet<_> =
         found.iter().filter(|one| one.is(&["row security ", "policy "])).map(table).collect();
     for one in found {
-        if one.is(&["grant "]) && one.expected.is_some() && unguarded.contains(&table(one)) {
+        let [has, wanted] = [&one.found, &one.expected]
+            .map(|list| list.iter().flat_map(|list| list.split(", ")).collect::<BTreeSet<_>>());
+        if one.is(&["grant "]) && !wanted.is_subset(&has) && unguarded.contains(&table(one)) {
             POLICIES_FIRST.clone_into(&mut one.repair);
         }
     }

@@ -6,6 +6,7 @@ use crate::transaction::wal_records::LogRecord;
 use mtm_logrep::ddl::Message;
 use mtm_logrep::relations::{self, Fate, Relation};
 use pgrx::{PgSqlErrorCode, pg_sys};
+use std::ffi::c_int;
 
 /// Writes a message into the log as part of the current (sub)transaction.
 pub(crate) fn emit(message: &Message) {
@@ -24,8 +25,11 @@ pub(crate) fn emit(message: &Message) {
 
 /// Tells the peers if this session has switched off the checks that they would make, too.
 pub(crate) fn note_unchecked() {
+    // SAFETY: a setting of this session.
+    let role = unsafe { pg_sys::SessionReplicationRole };
+    let off = role == pg_sys::SESSION_REPLICATION_ROLE_REPLICA as c_int;
     // Who applies works in that role and passes on what it was told.
-    if super::side_effects::is_replica() && crate::pg::xact::is_ordinary_process() {
+    if off && crate::pg::xact::is_ordinary_process() {
         log(&Message::Unchecked.encode());
     }
 }

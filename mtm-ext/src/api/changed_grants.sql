@@ -1,10 +1,12 @@
 -- For each ordinary role, and PUBLIC: what it owns of the server's and extensions' objects, and how its privileges differ
--- from those that came with them. Left out is what our own extension changes, which only the first server may have yet.
+-- from the usual ones. What an extension came with depends on the default privileges of then, so that is no measure.
+-- Left out is what our own extension changes, which only the first server may have yet.
 WITH all_objects(class, oid, part, schema, acl, kind, owner) AS (
     SELECT tableoid, oid, 0, pronamespace, proacl, 'f'::"char", proowner FROM pg_proc WHERE proname <> 'pg_logical_emit_message'
     UNION ALL SELECT tableoid, oid, 0, relnamespace, relacl, 'r', relowner FROM pg_class
-    UNION ALL SELECT c.tableoid, c.oid, attnum, relnamespace, attacl, 'c', relowner
-                FROM pg_attribute JOIN pg_class AS c ON c.oid = attrelid WHERE NOT attisdropped AND attacl IS NOT NULL
+    UNION ALL SELECT c.tableoid, c.oid, attnum, relnamespace, coalesce(attacl, acldefault('c', relowner)), 'c', relowner
+                FROM pg_attribute JOIN pg_class AS c ON c.oid = attrelid WHERE NOT attisdropped
+                 AND (attacl IS NOT NULL OR attrelid IN (SELECT objoid FROM pg_init_privs WHERE objsubid <> 0 AND objoid < 16384))
     UNION ALL SELECT tableoid, oid, 0, typnamespace, typacl, 'T', typowner FROM pg_type
     UNION ALL SELECT tableoid, oid, 0, oid, nspacl, 'n', nspowner FROM pg_namespace WHERE nspname <> 'public'
     UNION ALL SELECT tableoid, oid, 0, 0, lanacl, 'l', lanowner FROM pg_language
@@ -21,7 +23,7 @@ WITH all_objects(class, oid, part, schema, acl, kind, owner) AS (
     SELECT owner, 'owner of ' || identity FROM objects
      UNION ALL
     SELECT grantee, concat(how, privilege_type, ' on ', identity, CASE WHEN is_grantable THEN ' with grant option' END)
-      FROM objects LEFT JOIN pg_init_privs ON (classoid, objoid, objsubid) = (class, oid, part)
+      FROM objects LEFT JOIN pg_init_privs ON (classoid, objoid, objsubid) = (class, oid, part) AND oid < 16384
      CROSS JOIN LATERAL (
          SELECT grantee, privilege_type, is_grantable, min(how) AS how FROM (
              SELECT *, 'granted ' AS how FROM aclexplode(acl)

@@ -38,7 +38,8 @@ const POWERS: &str = "SELECT quote_ident(rolname), CASE WHEN rolsuper THEN 'SUPE
                    CASE WHEN NOT pg_has_role(r.oid, roleid, 'USAGE') THEN ' NOINHERIT' END, \
                    CASE WHEN to_jsonb(m) ->> 'set_option' = 'false' THEN ' SET FALSE' END) \
             FROM pg_auth_members AS m WHERE member = r.oid \
-          UNION SELECT concat(privilege_type, ' ON PARAMETER ', parname) FROM pg_parameter_acl, aclexplode(paracl) \
+          UNION SELECT concat(privilege_type, ' ON PARAMETER ', parname, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END) \
+            FROM pg_parameter_acl, aclexplode(paracl) \
            WHERE grantee IN (0, r.oid) \
           UNION SELECT 'owner of the database' FROM pg_database WHERE datname = current_database() AND datdba = r.oid \
         ) AS more(power))) END FROM pg_roles AS r";
@@ -81,7 +82,10 @@ pub fn differences(conns: &mut [&mut Conn]) -> Result<Differences, (usize, ConnE
     compare_definitions(conns, &mut found)?;
     let lines = &mut found.lines;
     compare_powers(conns, POWERS, lines)?;
-    compare_powers(conns, GRANTS, lines)?;
+    // A missing extension is named once.
+    if lines.is_empty() {
+        compare_powers(conns, GRANTS, lines)?;
+    }
     if lines.is_empty() {
         compare_rows(conns, lines)?;
     }

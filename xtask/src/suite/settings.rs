@@ -447,7 +447,16 @@ fn databases_that_differ(a: &Arena) -> Result<()> {
     trio.on(3)?.run(
         "ALTER FUNCTION pg_sleep OWNER TO CURRENT_USER; GRANT USAGE ON LANGUAGE plpgsql TO PUBLIC",
     )?;
-    trio.on(3)?.run("DROP ROLE app")?;
+    trio.on(3)?.run("REVOKE SELECT (subname) ON pg_subscription FROM PUBLIC")?;
+    refused(&["denied SELECT on pg_catalog.pg_subscription.subname"])?;
+    trio.on(3)?.run("GRANT SELECT (subname) ON pg_subscription TO PUBLIC; ALTER DEFAULT PRIVILEGES GRANT ALL ON FUNCTIONS TO app")?;
+    for id in 1..=3 {
+        trio.on(id)?.run("CREATE EXTENSION dblink SCHEMA public")?;
+    }
+    trio.on(3)?.run("ALTER DEFAULT PRIVILEGES REVOKE ALL ON FUNCTIONS FROM app")?;
+    refused(&["granted EXECUTE on public.dblink_connect_u"])?;
+    trio.on(3)?
+        .run("DROP EXTENSION dblink; CREATE EXTENSION dblink SCHEMA public; DROP ROLE app")?;
     trio.on(2)?.run("DROP ROLE app")?;
     trio.works()
 }

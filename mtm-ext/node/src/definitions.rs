@@ -362,7 +362,7 @@ const GRANTOR: &str = r#"substring(d.object FROM '^grant by ((?:"[^"]*")+|[^" ]+
 const REVOKES: &str = "SELECT format('; REVOKE ALL ON %s %s FROM %s', k.word, regexp_replace(d.object COLLATE \"C\", k.kinds, ''), \
        string_agg(DISTINCT g.name, ', ')) \
      FROM (VALUES ('r', 'TABLE', '^((foreign )?table|(materialized )?view) '), ('S', 'SEQUENCE', '^sequence '), \
-       ('f', 'ROUTINE', '^(function|procedure|aggregate) '), ('T', 'TYPE', '^type '), ('n', 'SCHEMA', '^schema ')) AS k(letter, word, kinds) \
+       ('f', 'ROUTINE', '^(function|procedure|aggregate) '), ('T', 'TYPE', '^type (?!of )'), ('n', 'SCHEMA', '^schema ')) AS k(letter, word, kinds) \
      JOIN pg_default_acl ON defaclobjtype::text = k.letter CROSS JOIN aclexplode(defaclacl) AS a \
      CROSS JOIN coalesce(nullif(a.grantee, 0)::regrole::text, 'PUBLIC') AS g(name) \
      WHERE d.object COLLATE \"C\" ~ k.kinds AND a.grantee <> defaclrole AND g.name COLLATE \"C\" IS DISTINCT FROM o.name \

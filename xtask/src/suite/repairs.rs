@@ -740,9 +740,9 @@ fn no_repair_opens_what_was_closed(a: &Arena) -> Result<()> {
         "CREATE FUNCTION rep_a.f() RETURNS int RETURN 1; REVOKE ALL ON FUNCTION rep_a.f FROM PUBLIC;
          CREATE VIEW rep_a.v AS SELECT 1; CREATE TABLE rep_a.t(id int PRIMARY KEY); CREATE SEQUENCE rep_a.s;
          CREATE TABLE rep_a.guarded(e rep_b.e); ALTER TABLE rep_a.guarded ENABLE ROW LEVEL SECURITY;
-         GRANT SELECT ON rep_a.guarded TO rep_bob",
+         GRANT SELECT ON rep_a.guarded TO rep_bob; CREATE TYPE rep_a.r AS (i int); CREATE TABLE rep_a.typed OF rep_a.r",
     )?;
-    for kind in ["FUNCTIONS", "TABLES", "SEQUENCES"] {
+    for kind in ["FUNCTIONS", "TABLES", "SEQUENCES", "TYPES"] {
         a.run(
             1,
             &format!("ALTER DEFAULT PRIVILEGES IN SCHEMA rep_a GRANT ALL ON {kind} TO rep_bob"),
@@ -751,7 +751,7 @@ fn no_repair_opens_what_was_closed(a: &Arena) -> Result<()> {
     let admin = a.cluster.node(2)?.connect_as(DATABASE, "mtm_admin")?.patience(PATIENCE);
     admin.run(
         "DROP FUNCTION rep_a.f; DROP VIEW rep_a.v; DROP TABLE rep_a.t, rep_a.guarded; DROP SEQUENCE rep_a.s;
-         SET search_path = pg_catalog",
+         ALTER TABLE rep_a.typed NOT OF; SET search_path = pg_catalog",
     )?;
     let find = "SELECT repair FROM mtm.compare_definitions() WHERE object ~ 'rep_a'";
     let open = "SELECT relname FROM pg_class WHERE relnamespace = 'rep_a'::regnamespace AND NOT relrowsecurity

@@ -79,7 +79,7 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, query: *const c_cha
 /// An ERROR while `init_cluster` makes this server a node: it has compared the roles, and nothing travels yet.
 unsafe fn refuse_while_compared(stmt: *mut pg_sys::Node) {
     if shmem::header().configured.load(Ordering::Acquire) == 0
-        && !(session::login().superuser && session::is_admin())
+        && !(is_superusers_own() && session::is_admin())
         // SAFETY: a utility statement.
         && unsafe { concerns_roles(stmt) }
         && !xact::pass_gate_of_roles()
@@ -180,14 +180,16 @@ unsafe fn keep_connections(stmt: *const pg_sys::Node) {
     }
 }
 
+/// Not what an owner's function does within a superuser's ANALYZE or REINDEX.
+fn is_superusers_own() -> bool {
+    let context = rights::User::current().security_context();
+    session::login().superuser && context & pg_sys::SECURITY_RESTRICTED_OPERATION == 0
+}
+
 /// A copy of a node lets everybody into its other databases. It may become a node, with what they have changed.
 unsafe fn refuse_on_copy(stmt: *mut pg_sys::Node) {
     let of = shmem::header().copied.load(Ordering::Acquire);
-    if of == 0
-        || session::login().superuser
-        || !xact::is_ordinary_process()
-        || proc::is_in_recovery()
-    {
+    if of == 0 || is_superusers_own() || !xact::is_ordinary_process() || proc::is_in_recovery() {
         return;
     }
     // SAFETY: a utility statement.

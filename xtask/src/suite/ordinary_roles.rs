@@ -210,6 +210,13 @@ fn no_database_takes_the_place(a: &Arena) -> Result<()> {
         owner.run("ALTER DATABASE ord_his RENAME TO ord_hers")?;
         owner.run("DROP DATABASE ord_hers")?;
     }
+    let refused = boss.refused(
+        "CREATE SCHEMA his AUTHORIZATION ord_owner; SET ROLE ord_owner; CREATE TABLE his.t AS SELECT 1 AS i;
+         CREATE FUNCTION his.w() RETURNS void LANGUAGE plpgsql AS 'BEGIN ALTER ROLE ord_owner SET work_mem = 999; END';
+         CREATE FUNCTION his.f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN PERFORM his.w(); RETURN 1; END';
+         RESET ROLE; CREATE INDEX ON his.t (his.f(i))",
+    )?;
+    ensure!(refused.state == "57P03", "{refused}");
     boss.run(&rename)?;
     boss.run(&format!("CREATE DATABASE {DATABASE} OWNER ord_owner"))?;
     open(&copy, "ord_owner", "")?.run(

@@ -14,6 +14,7 @@ pub mod compat;
 pub mod conn;
 pub mod connecting;
 pub mod control_file;
+pub mod deadline;
 mod dns;
 pub mod encoding;
 pub mod flag;

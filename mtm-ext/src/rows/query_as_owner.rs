@@ -15,6 +15,7 @@ use super::shared_caches::{self, Turn};
 use crate::ddl::watched::{self, Repair};
 use crate::pg::bgworker::{Fixed, fix_settings};
 use crate::pg::compat::Checked;
+use crate::pg::deadline::Deadline;
 use crate::pg::parse::{self, elements};
 use crate::pg::rights::{self, User};
 use crate::pg::shmem::health::Values;
@@ -256,6 +257,7 @@ fn execute(text: &CStr) -> u64 {
 /// until the transaction ends, so that it keeps its owner. `work` is told who asks.
 pub(super) fn as_owner<R>(table: Oid, work: impl FnOnce(User) -> R) -> R {
     let asker = User::current();
+    let _deadline = Deadline::begin();
     let _only_reads = OnlyReads::begin();
     let owner = User::of_owner(table).past_policies();
     in_session_of(owner, &SETTINGS, || {

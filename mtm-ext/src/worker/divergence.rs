@@ -207,6 +207,8 @@ fn ask(node: NodeId, table: &str, query: &str, values: Values) -> Result<String,
         ("options", "-c statement_timeout=5s"),
     ];
     let mut conn = Conn::connect(&shmem::conninfo(node), &extra, 5)?;
+    // Its server may stand still.
+    conn.limit_waits(Some(10_000_000));
     let ask = owner_queries::of_parameter(owner_queries::Answer::Rows, table, values);
     let rows = conn.query(&ask, &[query])?;
     Ok(rows.into_iter().flatten().flatten().next().unwrap_or_default())

@@ -21,6 +21,7 @@ checks!("endless":
     no_rights_on_a_namesake,
     leave_nothing_for_others,
     settings_of_the_transaction,
+    hold_no_question_of_a_node,
 );
 
 const SOON: Duration = Duration::from_secs(30);
@@ -365,4 +366,25 @@ fn of_foreign_keys_are_left_to_workers(a: &Arena) -> Result<()> {
     });
     ensure!(called == [false; 2], "a receiver has called the cast, the statistics: {called:?}");
     Ok(())
+}
+
+/// Those of comparisons and suspicions have a `statement_timeout`, which a function can catch.
+fn hold_no_question_of_a_node(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE FUNCTION e_holds() RETURNS bool LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+           WHILE current_setting('transaction_read_only')::bool LOOP
+             BEGIN PERFORM pg_sleep(0.1); EXCEPTION WHEN query_canceled THEN NULL; END;
+           END LOOP;
+           RETURN true; END $$;
+         CREATE TABLE e_asked(id int PRIMARY KEY); CREATE INDEX ON e_asked (id) WHERE e_holds()",
+    )?;
+    let asker = admin(a, 2)?.patience(SOON);
+    asker.run("SET statement_timeout = '2s'")?;
+    let ended = asker.refused(r"SELECT mtm.open_query('\x007200'::bytea || 'public.e_asked' || '\x00' || 'SELECT id FROM ONLY public.e_asked')")?;
+    ensure!(ended.state == "57P01", "{ended}");
+    a.run(1, "DROP TABLE e_asked").map(drop)
 }

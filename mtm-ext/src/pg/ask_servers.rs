@@ -32,7 +32,8 @@ impl Conn {
             if !woken.socket && !woken.latch {
                 look();
             }
-            self.consume()?;
+            // A session that ends has said why.
+            self.consume().map_err(|broken| failure.take().unwrap_or(broken))?;
         }
     }
 }

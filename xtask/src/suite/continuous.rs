@@ -24,6 +24,7 @@ checks!("continuous":
     keys_of_all_types,
     no_function_hides_its_table,
     damaged_files_are_named,
+    ended_sessions_hold_up_nobody,
 );
 
 const WITHIN: Duration = Duration::from_secs(120);
@@ -324,5 +325,25 @@ fn no_function_hides_its_table(a: &Arena) -> Result<()> {
         a.run(1, "ALTER FUNCTION cont_rate SET search_path = public")?;
         says(a, "cont_hidden", false)?;
         a.run(1, "DROP TABLE cont_hidden, cont_rates; DROP FUNCTION cont_rate").map(drop)
+    })
+}
+
+/// That becomes of one whose function goes on past its time.
+fn ended_sessions_hold_up_nobody(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE FUNCTION cont_ends() RETURNS bool LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+           IF current_setting('application_name') = 'mtm_check' THEN
+             PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(10); END IF;
+           RETURN true; END $$;
+         CREATE TABLE cont_ending(id int PRIMARY KEY); CREATE INDEX ON cont_ending (id) WHERE cont_ends();
+         CREATE TABLE cont_later(id int PRIMARY KEY)",
+    )?;
+    comparing(a, || {
+        past(a, 2)?.run("INSERT INTO cont_later VALUES (1)")?;
+        let went_on = says(a, "cont_ending could not be compared", true)
+            .and_then(|()| says(a, "cont_later is not the same", true));
+        a.run(1, "DROP TABLE cont_ending, cont_later")?;
+        went_on.and_then(|()| says(a, "cont_later", false))
     })
 }

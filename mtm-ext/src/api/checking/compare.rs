@@ -154,7 +154,10 @@ pub fn and_let_go<T>(
 ) -> Result<T, Failure> {
     sessions.must("SAVEPOINT compared");
     let found = look(sessions);
-    sessions.must("ROLLBACK TO SAVEPOINT compared; RELEASE SAVEPOINT compared");
+    // A function of the table may have ended a session: the caller is to know which table it was.
+    if !found.as_ref().is_err_and(|(_, error)| super::sessions::was_ended(error)) {
+        sessions.must("ROLLBACK TO SAVEPOINT compared; RELEASE SAVEPOINT compared");
+    }
     found
 }
 

@@ -122,6 +122,14 @@ impl Drop for Conn {
     }
 }
 
+/// As libpq does, but indented: a user's function may have said it, and no line is to pass for an entry of the log.
+unsafe extern "C" fn log_notice(_: *mut core::ffi::c_void, text: *const core::ffi::c_char) {
+    // SAFETY: a C string of libpq's, for the time of this call.
+    for line in unsafe { CStr::from_ptr(text) }.to_string_lossy().split_terminator(['\n', '\r']) {
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), format!("\t{line}\n").as_bytes());
+    }
+}
+
 fn c(text: &str) -> Result<CString, ConnError> {
     CString::new(text)
         .map_err(|_| ConnError::Connection("a connection string contains a zero byte".to_owned()))
@@ -282,6 +290,8 @@ impl Conn {
         if raw.is_null() {
             return Err(ConnError::Connection("out of memory".to_owned()));
         }
+        // SAFETY: a new connection, and a function that needs no argument.
+        unsafe { pq::PQsetNoticeProcessor(raw, Some(log_notice), core::ptr::null_mut()) };
         let replicates = extra.iter().any(|(key, _)| *key == "replication");
         let conn = Self { raw, id: new_id(), patience_us: None, replicates };
         // SAFETY: `raw` is a connection being made.

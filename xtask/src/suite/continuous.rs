@@ -328,13 +328,13 @@ fn no_function_hides_its_table(a: &Arena) -> Result<()> {
     })
 }
 
-/// That becomes of one whose function goes on past its time.
+/// A function can end its session with any SQLSTATE, and say anything before.
 fn ended_sessions_hold_up_nobody(a: &Arena) -> Result<()> {
     a.run(
         1,
         "CREATE FUNCTION cont_ends() RETURNS bool LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
            IF current_setting('application_name') = 'mtm_check' THEN
-             PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(10); END IF;
+             RAISE INFO E'\\ncont_forged'; PERFORM set_config('exit_on_error', 'on', false); RAISE 'ends'; END IF;
            RETURN true; END $$;
          CREATE TABLE cont_ending(id int PRIMARY KEY); CREATE INDEX ON cont_ending (id) WHERE cont_ends();
          CREATE TABLE cont_later(id int PRIMARY KEY)",
@@ -344,6 +344,11 @@ fn ended_sessions_hold_up_nobody(a: &Arena) -> Result<()> {
         let went_on = says(a, "cont_ending could not be compared", true)
             .and_then(|()| says(a, "cont_later is not the same", true));
         a.run(1, "DROP TABLE cont_ending, cont_later")?;
+        let log = std::fs::read(&a.cluster.node(1)?.log)?;
+        ensure!(
+            !String::from_utf8_lossy(&log).contains("\ncont_forged"),
+            "it has begun a line of the log"
+        );
         went_on.and_then(|()| says(a, "cont_later", false))
     })
 }

@@ -154,11 +154,11 @@ pub fn and_let_go<T>(
 ) -> Result<T, Failure> {
     sessions.must("SAVEPOINT compared");
     let found = look(sessions);
-    // A function of the table may have ended a session: the caller is to know which table it was.
-    if !found.as_ref().is_err_and(|(_, error)| super::sessions::was_ended(error)) {
-        sessions.must("ROLLBACK TO SAVEPOINT compared; RELEASE SAVEPOINT compared");
+    match sessions.ask("ROLLBACK TO SAVEPOINT compared; RELEASE SAVEPOINT compared") {
+        // A function of the table may have ended a session: then the caller is to know which table it was.
+        Err(failure) if !matches!(found, Err((_, ConnError::Server { .. }))) => fail(&failure),
+        _ => found,
     }
-    found
 }
 
 /// Whether something does not exist.

@@ -99,6 +99,15 @@ pub fn compare(progress: &mut Progress, turns: &mut Turns, goes_round: bool) {
         *has_definitions = true;
     }
     if !goes_round || shares.looks_again() {
+        // After each part: one that ends a session ends the turn, and the round must get its share all the same.
+        let mut since = start;
+        let mut charge = || {
+            let from = core::mem::replace(&mut since, proc::now());
+            if goes_round {
+                shares.looked_again(since.since(from));
+            }
+        };
+        charge();
         let again = comparison.progress.again(last.as_ref());
         for part in again.into_iter().filter(|part| !part.is_definition()) {
             if !has_time() {
@@ -106,9 +115,7 @@ pub fn compare(progress: &mut Progress, turns: &mut Turns, goes_round: bool) {
             }
             *last = Some(part.clone());
             comparison.look_again(&part, &mut tables);
-        }
-        if goes_round {
-            shares.looked_again(proc::now().since(start));
+            charge();
         }
     }
     // A round begins however long the definitions have taken, or they would be compared again for ever.

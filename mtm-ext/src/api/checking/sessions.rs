@@ -159,15 +159,10 @@ pub fn may_begin_anew((_, error): &Failure, start: Instant) -> bool {
         && proc::now().since(start) < PATIENCE_US
 }
 
-/// Whether the session is over.
-pub fn was_ended(error: &ConnError) -> bool {
-    matches!(error, ConnError::Server { sqlstate, .. } if sqlstate == "57P01")
-}
-
 /// Raises what a node has answered, as if it had happened here.
 pub fn fail((node, error): &Failure) -> ! {
     match error {
-        ConnError::Server { message, .. } if was_ended(error) => {
+        ConnError::Server { message, sqlstate, .. } if sqlstate == "57P01" => {
             fail(&(*node, ConnError::Connection(message.clone())))
         }
         ConnError::Connection(_) => report::error(

@@ -19,6 +19,12 @@ BEGIN
                   DETAIL = 'Its owner, who is no superuser, could change what the nodes call as superusers.',
                   HINT = 'See what is in the schema, run DROP SCHEMA mtm, and create the extension again.';
     END IF;
+    -- The server has found the schema as it is now, these queries may have an older snapshot.
+    IF NOT EXISTS (SELECT FROM pg_extension JOIN pg_namespace AS n ON n.oid = extnamespace
+            WHERE extname = 'multimaster' AND nspname = 'mtm' AND nspowner <> ALL (strangers)) THEN
+        RAISE EXCEPTION 'schema "mtm" was created or changed by a concurrent transaction'
+            USING ERRCODE = 'serialization_failure', HINT = 'Create the extension again, in a new transaction.';
+    END IF;
     SELECT string_agg(pg_describe_object(d.classid, d.objid, 0), ', ') INTO things
         FROM pg_depend AS d JOIN (
             SELECT classid, objid, refobjid FROM pg_shdepend

@@ -66,7 +66,12 @@ fn not_taken_over(a: &Arena) -> Result<()> {
     for (extension, schema) in [("multimaster", "mtm"), ("referee", "referee")] {
         let (boss, other) = (place.boss()?, place.other()?);
         let create = format!("CREATE EXTENSION {extension}");
+        // The owner of a database chooses its default isolation level.
+        boss.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")?;
         other.run(&format!("CREATE SCHEMA {schema}"))?;
+        let unseen = boss.refused(&create)?;
+        ensure!(unseen.state == "40001", "{unseen}");
+        boss.run("ROLLBACK")?;
         let refused = boss.refused(&create)?;
         let wanted = format!("schema \"{schema}\" belongs to role \"others_first\"");
         ensure!(refused.state == "42501" && refused.message == wanted, "{refused}");

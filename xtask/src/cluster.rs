@@ -214,7 +214,7 @@ impl Cluster {
     /// As [`Self::create`].
     pub fn renew(&mut self, name: &str) -> Result<()> {
         self.each(|server| {
-            server.kill()?;
+            server.discard()?;
             std::fs::rename(&server.log, server.log.with_file_name(format!("{name}.log")))
                 .and_then(|()| std::fs::remove_dir_all(&server.data))
                 .with_context(|| format!("cannot clear away node {}", server.id))
@@ -544,9 +544,7 @@ impl Cluster {
     /// # Errors
     /// When that fails.
     pub fn destroy(mut self) -> Result<()> {
-        for server in &self.nodes {
-            server.kill()?;
-        }
+        self.each(Server::discard)?;
         self.save()?;
         std::fs::remove_dir_all(&self.dir)
             .with_context(|| format!("cannot remove {}", self.dir.display()))

@@ -181,6 +181,22 @@ impl Server {
         Ok(())
     }
 
+    /// Ends for good a server whose data nobody needs. One that is killed leaves its shared memory behind until it
+    /// starts again, and a machine has only a few thousand segments.
+    ///
+    /// # Errors
+    /// As [`Self::kill`].
+    pub fn discard(&self) -> Result<()> {
+        if let Some(pid) = self.postmaster() {
+            let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGQUIT);
+            self.thaw();
+            let _ = crate::wait::until("the server has ended", Duration::from_secs(10), || {
+                Ok(process::state(pid).is_none().then_some(()))
+            });
+        }
+        self.kill()
+    }
+
     /// Freezes every process of the server.
     pub fn freeze(&self) {
         let _ = process::signal_all(&self.data, Signal::SIGSTOP);

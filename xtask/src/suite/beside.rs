@@ -53,7 +53,7 @@ fn its_standby_is_synchronous(a: &Arena) -> Result<()> {
         .try_for_each(|names| waits_for(a, &standby, names).context(names));
     standby.thaw();
     let reset = reset(a, "synchronous_standby_names");
-    standby.kill()?;
+    standby.discard()?;
     std::fs::remove_dir_all(a.cluster.dir.join("beside"))?;
     seen.and(reset)
 }

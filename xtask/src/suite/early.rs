@@ -319,8 +319,8 @@ fn users_messages_prepare_nothing(a: &Arena) -> Result<()> {
     let primary = Server::new(8, &home.join("primary"), port);
     let standby = Server::new(9, &home.join("standby"), port + 1);
     let result = write_messages(a, &primary, &standby);
-    standby.kill()?;
-    primary.kill()?;
+    standby.discard()?;
+    primary.discard()?;
     result?;
     Ok(std::fs::remove_dir_all(home)?)
 }

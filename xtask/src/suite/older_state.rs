@@ -284,7 +284,7 @@ fn hot_standby(a: &Arena) -> Result<()> {
         ensure!(refused.state == "57P03", "{refused}");
         Ok(())
     })();
-    standby.kill()?;
+    standby.discard()?;
     std::fs::remove_dir_all(a.cluster.dir.join("standby"))?;
     one.connect()?.run(
         "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots

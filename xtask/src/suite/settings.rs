@@ -40,7 +40,7 @@ pub(super) struct Trio {
 impl Drop for Trio {
     fn drop(&mut self) {
         for server in &self.servers {
-            let _ = server.kill();
+            let _ = server.discard();
         }
         let _ = std::fs::remove_dir_all(&self.dir);
     }

@@ -1,15 +1,16 @@
 /* multimaster--1.0.sql */
 \echo Use "CREATE EXTENSION multimaster" to load this file. \quit
 
+-- Another role may have put an operator into the extension's schema, which the server has put on the path.
+SET LOCAL search_path = pg_catalog, pg_temp;
+
 -- Superusers call what is in this schema: nobody else may own it, or have put something into it before.
 DO $$
 DECLARE
-    path text := pg_catalog.current_setting('search_path');
     strangers oid[];
     who text;
     things text;
 BEGIN
-    PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
     strangers := ARRAY(SELECT oid FROM pg_roles WHERE NOT rolsuper);
     SELECT pg_get_userbyid(nspowner) INTO who FROM pg_namespace
         WHERE nspname = 'mtm' AND nspowner = ANY (strangers);
@@ -46,7 +47,6 @@ BEGIN
                   DETAIL = format('They are: %s.', things),
                   HINT = 'Drop them, or move them to another schema, and create the extension again.';
     END IF;
-    PERFORM pg_catalog.set_config('search_path', path, true);
 END $$;
 
 CREATE FUNCTION mtm.require_preload() RETURNS void

@@ -1,15 +1,16 @@
 /* referee--1.0--1.1.sql */
 \echo Use "ALTER EXTENSION referee UPDATE" to load this file. \quit
 
+-- Another role may have put an operator into the extension's schema, which the server has put on the path.
+SET LOCAL search_path = pg_catalog, pg_temp;
+
 -- Default privileges give nobody a right on a new referee. On one that is in use, rights may have been granted on
 -- purpose: only those end with which a role could have its code run as the owner of the functions.
 DO $$
 DECLARE
-    path text := pg_catalog.current_setting('search_path');
     is_new boolean;
     statement text;
 BEGIN
-    PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
     -- No GRANT writes this row anew. After 2^31 transactions its age is negative, too.
     SELECT age(xmin) BETWEEN -100000 AND 0 INTO is_new FROM pg_type WHERE oid = 'referee.decision'::regtype;
     FOR statement IN
@@ -27,5 +28,4 @@ BEGIN
     LOOP
         EXECUTE statement;
     END LOOP;
-    PERFORM pg_catalog.set_config('search_path', path, true);
 END $$;

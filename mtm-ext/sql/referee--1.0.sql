@@ -1,16 +1,17 @@
 /* referee--1.0.sql */
 \echo Use "CREATE EXTENSION referee" to load this file. \quit
 
+-- Another role may have put an operator into the extension's schema, which the server has put on the path.
+SET LOCAL search_path = pg_catalog, pg_temp;
+
 -- Who owns this schema, or has put something into it before, decides what the nodes ask. That is up to
 -- superusers, the database's owner, and who creates the extension.
 DO $$
 DECLARE
-    path text := pg_catalog.current_setting('search_path');
     strangers oid[];
     who text;
     things text;
 BEGIN
-    PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
     -- The functions have their owner's rights, and find their tables by the schema's name.
     strangers := ARRAY(SELECT oid FROM pg_roles WHERE NOT pg_has_role(oid, current_user, 'MEMBER'));
     -- A dump of the database owner's referee gives him the schema first.
@@ -55,7 +56,6 @@ BEGIN
                   DETAIL = format('They are: %s.', things),
                   HINT = 'Drop them, or move them to another schema, and create the extension again.';
     END IF;
-    PERFORM pg_catalog.set_config('search_path', path, true);
 END $$;
 
 CREATE TABLE referee.decision(

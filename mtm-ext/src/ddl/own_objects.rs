@@ -2,10 +2,11 @@
 //! the nodes write its tables, and call its functions by name.
 
 use super::{applying, local_tables};
-use crate::pg::{catalog, parse, rights};
+use crate::pg::{catalog, parse, rights, xact};
 use crate::report;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
+use std::collections::HashSet;
 
 /// An object was created or altered: an ERROR if that attaches it.
 pub(super) fn check(class: Oid, object: Oid) {
@@ -13,6 +14,7 @@ pub(super) fn check(class: Oid, object: Oid) {
         pg_sys::TriggerRelationId => (is_on_our_table, "a trigger or foreign key on a table"),
         pg_sys::ProcedureRelationId => (is_function_beside_ours, "a function into the schema"),
         pg_sys::TypeRelationId => (is_type_beside_ours, "a type into the schema"),
+        pg_sys::ExtensionRelationId => return before_script(object),
         _ => return,
     };
     if !rights::is_superuser(rights::User::current().role())
@@ -107,30 +109,106 @@ fn is_function_beside_ours(function: Oid) -> bool {
 }
 
 /// A call with one argument may be read as a cast to the type of that name, but never to that of a table.
+fn can_be_called(row: &pg_sys::FormData_pg_type) -> bool {
+    row.typrelid == pg_sys::InvalidOid && row.typelem == pg_sys::InvalidOid
+}
+
 fn is_type_beside_ours(type_oid: Oid) -> bool {
     // SAFETY: the catalog's own index and row.
     unsafe {
         holds(pg_sys::TypeRelationId, 2703, type_oid, |row: *const pg_sys::FormData_pg_type| {
-            (*row).typrelid == pg_sys::InvalidOid
-                && (*row).typelem == pg_sys::InvalidOid
-                && is_our_schema((*row).typnamespace)
+            can_be_called(&*row) && is_our_schema((*row).typnamespace)
         })
     }
 }
 
-/// Not while an ordinary role owns it: the update takes it back, and names what is in it.
+/// Not while an ordinary role owns it, until the update begins: that takes it back, and names what is in it.
 fn is_our_schema(schema: Oid) -> bool {
     // SAFETY: look-ups inside a transaction; the catalog's own index and row.
     unsafe {
+        let is_superusers =
+            |row: *const pg_sys::FormData_pg_namespace| rights::is_superuser((*row).nspowner);
         schema == pg_sys::get_namespace_oid(c"mtm".as_ptr(), true)
-            && pg_sys::get_extension_oid(c"multimaster".as_ptr(), true) != pg_sys::InvalidOid
-            && holds(
-                pg_sys::NamespaceRelationId,
-                2685,
-                schema,
-                |row: *const pg_sys::FormData_pg_namespace| rights::is_superuser((*row).nspowner),
-            )
+            && Extension::find().is_some_and(|ours| {
+                ours.is_changing || holds(pg_sys::NamespaceRelationId, 2685, schema, is_superusers)
+            })
     }
+}
+
+/// This extension's row, also if it is not committed yet.
+struct Extension {
+    oid: Oid,
+    schema: Oid,
+    /// Whether another transaction is creating or updating it.
+    is_changing: bool,
+}
+
+impl Extension {
+    fn find() -> Option<Self> {
+        let (mut dirty, mut found) = (xact::dirty_snapshot(), None);
+        // SAFETY: inside a transaction; rows of this catalog have this layout.
+        unsafe {
+            catalog::scan(pg_sys::ExtensionRelationId, None, [], &raw mut dirty, |row| {
+                let row = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_extension>();
+                let is_ours = parse::bytes(row.extname.data.as_ptr()) == b"multimaster";
+                found = is_ours.then_some((row.oid, row.extnamespace));
+                is_ours
+            });
+        }
+        let is_changing = [dirty.xmin, dirty.xmax] != [pg_sys::InvalidTransactionId; 2];
+        found.map(|(oid, schema)| Self { oid, schema, is_changing })
+    }
+}
+
+/// Our scripts look for namesakes of our functions: an ERROR if their snapshot could miss one. Who makes one writes his
+/// row and then looks for the extension's, which is written by now: so one of the two sees the other.
+fn before_script(extension: Oid) {
+    let Some(ours) = Extension::find().filter(|ours| ours.oid == extension) else { return };
+    if applying::replays() {
+        return;
+    }
+    let mut dirty = xact::dirty_snapshot();
+    // SAFETY: inside a transaction; the snapshot is registered while it is used, and an abort lets go of it.
+    let is_all_seen = unsafe {
+        let all = callable(ours.schema, &raw mut dirty);
+        let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetTransactionSnapshot());
+        let seen = callable(ours.schema, snapshot);
+        pg_sys::UnregisterSnapshot(snapshot);
+        all.is_subset(&seen)
+    };
+    if !is_all_seen {
+        report::error(
+            PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
+            "a concurrent transaction has changed functions or types in schema \"mtm\"",
+            "The nodes might call them as superusers.",
+            "Try again in a new transaction, when the other one has ended. It may be a prepared one.",
+        );
+    }
+}
+
+/// What a call can find in a schema, each with the other transaction that has written it.
+///
+/// # Safety
+/// Inside a transaction, with a snapshot that may be used.
+unsafe fn callable(
+    schema: Oid,
+    snapshot: pg_sys::Snapshot,
+) -> HashSet<(Oid, Oid, pg_sys::TransactionId)> {
+    let mut found = HashSet::new();
+    for class in [pg_sys::ProcedureRelationId, pg_sys::TypeRelationId] {
+        // SAFETY: the caller's promise. Rows of both catalogs begin with OID, name and schema.
+        unsafe {
+            catalog::scan(class, None, [(3, schema)], snapshot, |row| {
+                let fields = pg_sys::GETSTRUCT(row);
+                let counts = class == pg_sys::ProcedureRelationId || can_be_called(&*fields.cast());
+                if counts && !catalog::is_written_now(row) {
+                    found.insert((class, *fields.cast::<Oid>(), catalog::writer(row)));
+                }
+                false
+            });
+        }
+    }
+    found
 }
 
 /// Whether this is true of an object's row, as the running command has left it.

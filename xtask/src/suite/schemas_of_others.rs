@@ -18,6 +18,8 @@ checks!("schemas_of_others":
     no_update_calls_his_operators,
     restored_from_a_dump,
     tables_in_the_extensions_schema,
+    no_namesake_comes_meanwhile,
+    no_view_gets_an_unseen_operator,
 );
 
 /// Leaves functions in schema `@` that belong to a superuser.
@@ -242,4 +244,60 @@ fn tables_in_the_extensions_schema(a: &Arena) -> Result<()> {
     ensure!(told?.len() == 3, "mtm.health() does not name the table of each node");
     ensure!(session.one("SELECT count(*) FROM mtm.compare()")? == "0", "the nodes differ");
     Ok(())
+}
+
+/// The scripts look at the schema with their snapshot, and only once.
+fn no_namesake_comes_meanwhile(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let place = Place::new(a, "others_meanwhile")?;
+    let (boss, other) = (place.boss()?, place.other()?);
+    for (before, script) in [
+        ("CREATE SCHEMA mtm; GRANT ALL ON SCHEMA mtm TO PUBLIC", "CREATE EXTENSION multimaster"),
+        (
+            "CREATE EXTENSION multimaster VERSION '1.5'; ALTER SCHEMA mtm OWNER TO others_meanwhile",
+            "ALTER EXTENSION multimaster UPDATE",
+        ),
+    ] {
+        boss.run(before)?;
+        for (namesake, rest) in
+            [("FUNCTION mtm.drain(text)", "RETURNS int RETURN 1"), ("DOMAIN mtm.drain", "AS text")]
+        {
+            let make = format!("CREATE {namesake} {rest}");
+            other.run(&format!("BEGIN; {make}"))?;
+            let open = boss.refused(script)?;
+            ensure!(open.state == "40001", "{script} beside {make}: {open}");
+            boss.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")?;
+            other.run("COMMIT")?;
+            let unseen = boss.refused(script)?;
+            ensure!(unseen.state == "40001", "{script} after {make}: {unseen}");
+            boss.run("ROLLBACK")?;
+            other.run(&format!("DROP {namesake}"))?;
+            boss.run(&format!("BEGIN; {script}"))?;
+            let late = other.refused(&make)?;
+            ensure!(late.state == "42501", "{make} after {script}: {late}");
+            boss.run("ROLLBACK")?;
+        }
+    }
+    drop((boss, other));
+    place.drop()
+}
+
+fn no_view_gets_an_unseen_operator(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let place = Place::new(a, "others_unseen")?;
+    let (boss, other) = (place.boss()?, place.other()?);
+    boss.run("CREATE SCHEMA mtm; GRANT ALL ON SCHEMA mtm TO PUBLIC")?;
+    boss.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")?;
+    other.run(
+        "CREATE SCHEMA aside; CREATE FUNCTION aside.his (pg_lsn, bigint) RETURNS pg_lsn RETURN $1;
+         CREATE OPERATOR mtm.+ (leftarg = pg_lsn, rightarg = bigint, function = aside.his)",
+    )?;
+    boss.run("CREATE EXTENSION multimaster; COMMIT")?;
+    other.run("DROP OPERATOR mtm.+ (pg_lsn, bigint)")?;
+    drop((boss, other));
+    place.drop()
 }

@@ -368,19 +368,22 @@ const REVOKES: &str = "SELECT format('; REVOKE ALL ON %s %s FROM %s', k.word, re
      WHERE d.object COLLATE \"C\" ~ k.kinds AND a.grantee <> defaclrole AND g.name COLLATE \"C\" IS DISTINCT FROM o.name \
      GROUP BY k.word, k.kinds";
 
-/// Names of all that leads to types or code of ordinary roles.
-const UNTRUSTED: &str = include_str!("definitions/untrusted.sql");
+/// Asks for the names of all that leads to types or code of ordinary roles, for [`texts`].
+pub const UNTRUSTED: &str = include_str!("definitions/untrusted.sql");
 /// Whether the statements of an object have one of them, and not as the beginning of a longer name.
 const IS_UNTRUSTED: &str = "SELECT true FROM concat_ws(' ', d.relation, d.make, d.change, d.unmake) AS s(text), \
      untrusted AS u WHERE strpos(s.text COLLATE \"C\", u.name) > 0 \
      AND replace(s.text COLLATE \"C\", u.name, chr(1)) ~ (chr(1) || '(?![a-z0-9_])') LIMIT 1";
 
-/// Asks for the texts of these objects, for [`definitions`].
+/// Asks for the texts of these objects, for [`definitions`]. One node's statements are given on another, where their
+/// names may mean something else: so each gets the answers of all to [`UNTRUSTED`].
 #[must_use]
-pub fn texts(objects: &Differing) -> String {
+pub fn texts(objects: &Differing, untrusted: &[Rows]) -> String {
+    let anywhere = array(untrusted.iter().flatten().flatten().flatten().collect::<BTreeSet<_>>());
     format!(
         "WITH d AS MATERIALIZED (\n{ALL}), owners AS MATERIALIZED ({OWNERS}), \
-         untrusted AS MATERIALIZED (\n{UNTRUSTED}), related AS MATERIALIZED ({RELATED}) \
+         untrusted AS MATERIALIZED (\n{UNTRUSTED} UNION SELECT unnest({anywhere})), \
+         related AS MATERIALIZED ({RELATED}) \
          SELECT d.object, d.relation, d.definition, d.make || coalesce(({REVOKES}), ''), d.change, d.unmake, \
          coalesce({GRANTOR}, o.name), o.schema, ({IS_UNTRUSTED}), d.part_of \
          FROM d LEFT JOIN LATERAL ({OWNER}) AS o(name, schema) ON NOT {NEEDS_TWO} \
@@ -503,10 +506,19 @@ pub fn findings<'a>(
     found
 }
 
+/// What hides rows from those who have a grant.
+const HIDES_ROWS: [&str; 2] = ["row security ", "policy "];
+
+/// Whether other repairs wait for that of this object. [`findings`] must get all such that differ.
+#[must_use]
+pub fn comes_first(object: &str) -> bool {
+    object.starts_with("owner of ") || HIDES_ROWS.iter().any(|kind| object.starts_with(kind))
+}
+
 fn hold_back_grants(found: &mut [Finding]) {
     let table = |one: &Finding| (one.on, one.relation.clone());
     let unguarded: BTreeSet<_> =
-        found.iter().filter(|one| one.is(&["row security ", "policy "])).map(table).collect();
+        found.iter().filter(|one| one.is(&HIDES_ROWS)).map(table).collect();
     for one in found {
         let [has, wanted] = [&one.found, &one.expected]
             .map(|list| list.iter().flat_map(|list| list.split(", ")).collect::<BTreeSet<_>>());
@@ -664,6 +676,6 @@ mod tests {
                 .ends_with("ANY (ARRAY['public.\"it''s\"']::pg_catalog.text[])")
         );
         let differing = Differing::from([("table a'b".to_owned(), Vec::new())]);
-        assert!(texts(&differing).contains("ARRAY['table a''b']"));
+        assert!(texts(&differing, &[]).contains("ARRAY['table a''b']"));
     }
 }

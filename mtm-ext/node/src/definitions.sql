@@ -937,7 +937,7 @@ SELECT format('grant%s to %s on %s', ' by ' || p.grantor, p.who, p.object), p.ob
        d.unmake || ' CASCADE; ' || d.make, concat(d.unmake, CASE WHEN p.grantable IS NOT NULL THEN ' CASCADE' END)
   FROM rights AS p
  CROSS JOIN LATERAL (
-     SELECT concat_ws(', ', p.plain, p.grantable || ' WITH GRANT OPTION') AS def,
+     SELECT concat_ws(', ', p.plain, replace(p.grantable, ', ', ' WITH GRANT OPTION, ') || ' WITH GRANT OPTION') AS def,
             concat_ws('; ', 'GRANT ' || p.plain || ' ON ' || p.target || ' TO ' || p.grantee,
                       'GRANT ' || p.grantable || ' ON ' || p.target || ' TO ' || p.grantee || ' WITH GRANT OPTION') AS make,
             -- For ALL the server may act as a role of the grantor's that has more.
@@ -948,7 +948,7 @@ SELECT format('grant%s to %s on %s', ' by ' || p.grantor, p.who, p.object), p.ob
  UNION ALL
 -- For a schema the catalog has what is given besides; for the database all that is given, in place of what is usual.
 SELECT format('default acl of %s on %s%s for %s', k.role, k.objects, ' in schema ' || quote_ident(n.nspname), g.grantee),
-       NULL, NULL, coalesce(nullif(concat_ws(', ', g.plain, g.grantable || ' WITH GRANT OPTION'), ''), 'nothing'),
+       NULL, NULL, coalesce(nullif(concat_ws(', ', g.plain, replace(g.grantable, ', ', ' WITH GRANT OPTION, ') || ' WITH GRANT OPTION'), ''), 'nothing'),
        m.sets, m.sets, concat(m.revokes, '; ' || k.alters || 'GRANT ' || g.usual || m.whom)
   FROM pg_default_acl AS d LEFT JOIN pg_namespace AS n ON n.oid = d.defaclnamespace
  CROSS JOIN LATERAL (

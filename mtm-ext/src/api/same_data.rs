@@ -116,7 +116,8 @@ fn compare_definitions(
     if differing.is_empty() {
         return Ok(());
     }
-    let texts = ask(conns, &definitions::texts(&differing))?;
+    let untrusted = ask(conns, definitions::UNTRUSTED)?;
+    let texts = ask(conns, &definitions::texts(&differing, &untrusted))?;
     let texts: Vec<_> = texts.into_iter().map(definitions::definitions).collect();
     for what in definitions::findings(&texts, |_| 0) {
         let (object, node) = (&what.object, what.on + 1);

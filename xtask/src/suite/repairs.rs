@@ -42,6 +42,9 @@ checks!("repairs":
     xml_is_updated_as_it_is_stored,
     xml_without_a_key_is_told_apart,
     no_repair_opens_what_was_closed,
+    what_is_his_there_alone_is_not_called,
+    many_differences_hide_no_guard,
+    grant_options_are_told_apart,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -768,4 +771,50 @@ fn no_repair_opens_what_was_closed(a: &Arena) -> Result<()> {
     a.run(1, "DROP SCHEMA rep_a, rep_b CASCADE; DROP OWNED BY rep_bob; DROP ROLE rep_bob")?;
     ensure!(opened.is_empty() && left.is_empty(), "opened: {opened:?}; left: {left:?}");
     Ok(())
+}
+
+fn what_is_his_there_alone_is_not_called(a: &Arena) -> Result<()> {
+    proposes(
+        a,
+        "SET search_path = rep_a; CREATE TABLE t(id int PRIMARY KEY); INSERT INTO t VALUES (1);
+         CREATE FUNCTION f(int) RETURNS bool IMMUTABLE RETURN true; CREATE INDEX i ON t(f(id))",
+        "DROP INDEX rep_a.i; ALTER FUNCTION rep_a.f OWNER TO rep_bob",
+        &[("index rep_a.i", ADVICE)],
+    )
+}
+
+/// Only a thousand are shown, and by their names grants come before owners and policies.
+fn many_differences_hide_no_guard(a: &Arena) -> Result<()> {
+    let columns: Vec<String> = (0..1_001).map(|number| format!("c{number}")).collect();
+    proposes(
+        a,
+        &format!(
+            "CREATE TABLE rep_a.t({} int); GRANT SELECT ({}) ON rep_a.t TO rep_bob;
+             ALTER TABLE rep_a.t ENABLE ROW LEVEL SECURITY; CREATE DOMAIN rep_a.n AS int CONSTRAINT c CHECK (VALUE > 0)",
+            columns.join(" int, "),
+            columns.join(", ")
+        ),
+        "REVOKE ALL ON rep_a.t FROM rep_bob; ALTER TABLE rep_a.t DISABLE ROW LEVEL SECURITY;
+         ALTER DOMAIN rep_a.n DROP CONSTRAINT c; ALTER DOMAIN rep_a.n OWNER TO rep_bob",
+        &[
+            ("rep_a.t.c0", "-- Mend the table's row security"),
+            ("constraint c on rep_a.n", "-- It has another owner"),
+        ],
+    )
+}
+
+fn grant_options_are_told_apart(a: &Arena) -> Result<()> {
+    let grant = |rights: &str, option: &str| {
+        format!(
+            "GRANT {rights} ON rep_a.t TO rep_bob {option};
+             ALTER DEFAULT PRIVILEGES IN SCHEMA rep_a GRANT {rights} ON TABLES TO rep_bob {option};"
+        )
+    };
+    let option = "WITH GRANT OPTION";
+    proposes(
+        a,
+        &format!("CREATE TABLE rep_a.t(); {} {}", grant("INSERT", ""), grant("SELECT", option)),
+        &grant("INSERT", option),
+        &[("on table rep_a.t", "REVOKE"), ("in schema rep_a for rep_bob", "ALTER DEFAULT")],
+    )
 }

@@ -16,6 +16,7 @@ use mtm_core::{NodeId, NodeSet};
 use mtm_node::comparison::most_common;
 use mtm_node::definitions::{self, Differing};
 use pgrx::prelude::*;
+use std::collections::BTreeSet;
 
 /// How often to look while schema changes are in the way.
 const TRIES: usize = 20;
@@ -80,29 +81,41 @@ fn attempt(
     let mut now = look(sessions, tables)?;
     let nodes = sessions.nodes();
     let before = seen.take().filter(|(asked, _)| *asked == nodes);
-    if let Some((_, before)) = &before {
-        now.retain(|object, digests| before.get(object) == Some(&*digests));
-    }
-    if now.is_empty() {
+    let lasts = |object: &&String| {
+        before.as_ref().is_none_or(|(_, before)| before.get(*object) == now.get(*object))
+    };
+    let lasting: Vec<&String> = now.keys().filter(lasts).collect();
+    if lasting.is_empty() {
         return Ok(Some(Vec::new()));
     }
     if before.is_none() {
         *seen = Some((nodes, now));
         return Ok(None);
     }
-    if now.len() > MOST {
-        report::notice(format!("only the first {MOST} objects that differ are shown"));
-        now = now.into_iter().take(MOST).collect();
-    }
-    let answers = ask(sessions, &definitions::texts(&now))?;
+    let shown = to_show(lasting);
+    now.retain(|object, _| shown.contains(object) || definitions::comes_first(object));
+    let untrusted = ask(sessions, definitions::UNTRUSTED)?;
+    let answers = ask(sessions, &definitions::texts(&now, &untrusted))?;
     let answers: Vec<_> = answers.into_iter().map(definitions::definitions).collect();
     let node = |at: usize| sessions.0[at].node;
     let found = definitions::findings(&answers, most_common).into_iter();
     Ok(Some(
         found
+            .filter(|what| shown.contains(&what.object))
             .map(|what| Difference { node: node(what.on), right: node(what.right), what })
             .collect(),
     ))
+}
+
+/// At most [`MOST`] objects. Up to half are those for which other repairs wait, and which may need others in turn.
+fn to_show(objects: Vec<&String>) -> BTreeSet<String> {
+    if objects.len() > MOST {
+        report::notice(format!("only the first {MOST} objects that differ are shown"));
+    }
+    let (first, others): (Vec<_>, Vec<_>) =
+        objects.into_iter().partition(|object| definitions::comes_first(object));
+    let room = MOST - others.len().min(MOST / 2);
+    first.into_iter().take(room).chain(others).take(MOST).cloned().collect()
 }
 
 /// What is wrong, in a line for people, with both definitions. Numbers are those of the nodes.

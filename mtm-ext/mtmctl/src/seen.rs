@@ -80,10 +80,22 @@ impl Seen {
         }
     }
 
+    /// Says why the cluster's health is unknown, in place of what it was.
+    pub(crate) fn lose_health(&mut self, why: &str) {
+        let (level, problem) = ("critical".to_owned(), why.to_owned());
+        (self.health, self.health_at) = (vec![Line { level, problem, ..Line::default() }], None);
+    }
+
+    /// Does so if the question for it hangs.
+    pub(crate) fn expire_health(&mut self) {
+        if self.health_at.is_some_and(|at| at.elapsed() > HEALTH_FRESH) {
+            self.lose_health("mtm.health() does not answer");
+        }
+    }
+
     pub(crate) fn is_critical(&self) -> bool {
         let level = self.health.first().map(|line| &line.level);
-        let is_old = self.health_at.is_some_and(|at| at.elapsed() > HEALTH_FRESH);
-        !self.is_fresh() || is_old || level.is_none_or(|level| level == "critical")
+        !self.is_fresh() || level.is_none_or(|level| level == "critical")
     }
 }
 

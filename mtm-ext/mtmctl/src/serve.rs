@@ -48,8 +48,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let (around, others) = (node.clone(), Arc::clone(&seen));
     std::thread::spawn(move || {
         again_and_again(&around, LOOK_AROUND, &others, look_around, |seen| {
-            let (level, problem) = ("critical".to_owned(), NOT_ASKED.to_owned());
-            seen.health = vec![Line { level, problem, ..Line::default() }];
+            seen.lose_health(NOT_ASKED)
         })
     });
     let own = Arc::clone(&seen);
@@ -58,7 +57,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             (seen.accepts, seen.state) = (false, NOT_ASKED.to_owned());
         })
     });
-    match http::serve(listens, move |method, path| answer(method, path, &lock(&seen)))? {}
+    match http::serve(listens, move |method, path| answer(method, path, &mut lock(&seen)))? {}
 }
 
 /// Looks through one session as long as that works. Why it does not, the log says once.
@@ -119,6 +118,12 @@ fn for_everybody(mut line: Line) -> Line {
     if let Some(start) = WITH_REASONS.iter().find(|start| line.problem.starts_with(**start)) {
         line.problem.truncate(start.len());
     }
+    // Objects are named after roles, their memberships and their settings, too.
+    if line.advice.contains("mtm.compare_definitions()") {
+        "a definition is not the same on all nodes".clone_into(&mut line.problem);
+        "SELECT * FROM mtm.compare_definitions() shows it to a superuser."
+            .clone_into(&mut line.advice);
+    }
     line.problem = without_names(&line.problem).to_owned();
     line
 }
@@ -159,7 +164,8 @@ fn look(node: &Node, session: &mut Session, seen: &Mutex<Seen>) -> Result<()> {
     Ok(())
 }
 
-fn answer(method: &Method, path: &str, seen: &Seen) -> Answer {
+fn answer(method: &Method, path: &str, seen: &mut Seen) -> Answer {
+    seen.expire_health();
     let (status, kind, text) = match path {
         _ if !matches!(*method, Method::GET | Method::HEAD) => {
             (405, "text/plain", "only GET and HEAD are answered\n".to_owned())
@@ -231,6 +237,14 @@ mod tests {
     }
 
     #[test]
+    fn roles_are_not_named() {
+        let problem = "role ann is not the same on all nodes".to_owned();
+        let advice = "SELECT * FROM mtm.compare_definitions() WHERE object = 'role ann'".to_owned();
+        let said = json(&[for_everybody(Line { problem, advice, ..Line::default() })]);
+        assert!(said.contains("not the same") && !said.contains("ann"), "{said}");
+    }
+
+    #[test]
     fn clients_come_only_where_they_are_served() {
         assert_eq!(seen(true).online(503), (200, "online".to_owned()));
         assert_eq!(seen(false).online(503).0, 503);
@@ -274,9 +288,12 @@ mod tests {
     #[test]
     fn old_health_is_no_good_news() {
         let mut seen = seen(true);
-        for (age, status) in [(LOOK_AROUND, 200), (HEALTH_FRESH + LOOK, 503)] {
+        for (age, status, metric) in
+            [(LOOK_AROUND, 200, "mtm_health 0"), (HEALTH_FRESH + LOOK, 503, "mtm_health 2")]
+        {
             seen.health_at = Instant::now().checked_sub(age);
-            assert_eq!(answer(&Method::GET, "/health", &seen).status, status);
+            assert_eq!(answer(&Method::GET, "/health", &mut seen).status, status);
+            assert!(answer(&Method::GET, "/metrics", &mut seen).text.contains(metric));
         }
     }
 }

@@ -110,7 +110,11 @@ impl Problem {
     fn new(level: Level, what: impl Into<String>, advice: impl Into<String>) -> Self {
         // Names that users have chosen must not end a line or a field for whoever reads this.
         let plain = |text: String| readable(text.replace(char::is_control, " "));
-        Self { level, what: plain(what.into()), advice: plain(advice.into()) }
+        Self {
+            level,
+            what: plain(health::without_value(&what.into())),
+            advice: plain(advice.into()),
+        }
     }
 }
 

@@ -73,10 +73,9 @@ fn leave(suspect: &Suspect, others_have_it: bool, nodes: NodeSet) {
         false => ("a row", "do not have it"),
     };
     // Everybody may read why a node stays out.
+    let [begin, end] = health::DIFFERS;
     let why = format!(
-        "its data differ from the other nodes': table {} has {here} for a value of {} although nodes {} \
-         {there}; see this server's log for the value; repair the row here under application_name \
-         mtm_admin, then run SELECT mtm.return_to_cluster() here",
+        "{begin}: table {} has {here} for a value of {} although nodes {} {there}; {end}",
         suspect.table.as_str(),
         suspect.columns.as_str(),
         nodes.join(" and "),
@@ -247,7 +246,12 @@ pub fn duplicate(oid: u32, detail: &str) -> Option<Suspicious> {
     let (_, values) = values.split_once(columns.as_str())?;
     let condition = format!("{key} OPERATOR(pg_catalog.=) {}", literal(values));
     let query = rows::digest_of_row(&table, &condition);
-    let columns = columns.trim_end_matches("=(").to_owned();
+    // Everybody may read it, and constants of an expression are not for everybody.
+    let has_constants =
+        author.is_some() && columns.contains(|c: char| c == '\'' || c.is_ascii_digit());
+    let columns =
+        if has_constants { "a unique expression" } else { columns.trim_end_matches("=(") }
+            .to_owned();
     // Columns are compared as text; an expression may have constants of any type.
     let values = author.map_or(Values::Ours, |role| Values::OfIndex([oid, role.to_u32()]));
     Some(Suspicious { table, columns, query, values })

@@ -31,6 +31,7 @@ checks!("failing":
     workers_killed,
     log_disk_full,
     cut_off_and_made_anew,
+    an_older_reason_shows_no_value,
 );
 
 /// What the others may take until they can write again.
@@ -713,5 +714,20 @@ fn make_anew(a: &Arena) -> Result<()> {
     let call =
         format!("SELECT mtm.init_cluster('{}', ARRAY[{}])", one.conninfo(), peers.join(", "));
     one.connect()?.patience(BACK_WITHIN).run(&call)?;
+    Ok(())
+}
+
+/// Release 1.5 has stored the value with the reason.
+fn an_older_reason_shows_no_value(a: &Arena) -> Result<()> {
+    let three = a.cluster.node(3)?;
+    three.stop()?;
+    let stored = "differs\nits data differ from the other nodes': Key (mail)=(ann@example.org) already exists\n";
+    std::fs::write(three.data.join("multimaster/stays-out"), stored)?;
+    three.start()?;
+    stays_out(a, 3, &["its data differ"])?;
+    let (_, reason) = state(a, 3)?;
+    admin(a, 3)?.run("SELECT mtm.return_to_cluster()")?;
+    all_are_online(a)?;
+    ensure!(!reason.contains("ann@"), "{reason}");
     Ok(())
 }

@@ -186,6 +186,8 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
          CREATE EXTENSION hstore SCHEMA code; CREATE TYPE code.pair AS (x int);
          CREATE TABLE code.rebound(a text) PARTITION BY LIST ((a || code.hstore('(1)'::code.pair)::text));
          CREATE FUNCTION code.hstore(code.pair) RETURNS bool IMMUTABLE RETURN witness();
+         CREATE TABLE code.ranged(h code.hstore CHECK (code.exist(h, 'a')));
+         CREATE TYPE code.exist AS RANGE (subtype = text);
          CREATE INDEX partial ON code.t(id) WHERE witness();
          CREATE TRIGGER always BEFORE INSERT ON code.t FOR EACH ROW EXECUTE FUNCTION fires();
          ALTER TABLE code.t ENABLE ALWAYS TRIGGER always;
@@ -208,7 +210,7 @@ fn a_move_names_code_that_would_run(a: &Arena) -> Result<()> {
         .run("CREATE TABLE code.v(id int PRIMARY KEY CHECK (code.closed(id) < code.looks(id)))")?;
     let mut named = vec!["asks", "calls on", "reads on", "t.given", "t.made", "code.partial"];
     named.extend(["code.class", "wraps", "code.sums", "code.closed", "code.looks"]);
-    named.extend(["always on", "hides on", "code.lends", "code.filled"]);
+    named.extend(["always on", "hides on", "code.lends", "code.filled", "code.exist(text,text)"]);
     named.extend(["draws on", "code.!==", "code.hstore(code.pair)", "--trust-owners"]);
     let said = old.moves(&new, &[], false, &named)?;
     ensure!(!said.contains("ctl_plain"), "{said}");

@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 /// Materialized views count whoever owns them, with all that they read: their functions could make any of these.
 /// Operators count wherever they are: the planner puts one in the place of its negator or commutator.
 /// So do operator classes, validators, and what superusers' functions, aggregates and base types are known to need;
-/// and overloads of a function that is called: the dump has its name, and the new side chooses anew.
+/// and overloads of a function that is called: the dump has its name, and the new side chooses anew. It may
+/// choose a constructor of his range, which belongs to a superuser.
 const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE NOT rolsuper), \
      refreshed(relation) AS (SELECT oid FROM pg_class WHERE relkind = 'm' \
        UNION SELECT d.refobjid FROM refreshed JOIN (SELECT tableoid, oid, ev_class FROM pg_rewrite WHERE ev_type = '1' \
@@ -51,13 +52,15 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
        UNION ALL SELECT t.tableoid, t.oid, c.relowner, concat(':funcid ', t.tgfoid, ' ', t.tgqual) \
          FROM pg_trigger AS t JOIN pg_class AS c ON c.oid = t.tgrelid WHERE t.tgenabled IN ('A', 'R')) \
      SELECT DISTINCT translate(format('%s %s calls %s, as role %s has written', o.type, o.identity, p.oid::regprocedure, \
-       (CASE WHEN p.proowner IN (TABLE ordinary) THEN p.proowner ELSE code.owner END)::regrole), E'\\n\\r', '  ') \
+       (CASE WHEN author IN (TABLE ordinary) THEN author ELSE code.owner END)::regrole), E'\\n\\r', '  ') \
      FROM code CROSS JOIN regexp_matches(code.tree, ':(?:funcid|opfuncid|aggfnoid|winfnoid) ([0-9]+)', 'g') AS m(found) \
        JOIN pg_proc AS named ON named.oid::text = m.found[1] \
        JOIN pg_proc AS p ON (p.proname, p.pronamespace) = (named.proname, named.pronamespace) \
-         AND (p.oid = named.oid OR p.proowner IN (TABLE ordinary)) \
+       JOIN coalesce((SELECT typowner FROM pg_type WHERE oid = p.prorettype AND oid <> named.prorettype \
+           AND typtype IN ('r', 'm') AND p.prolang = 12 AND typowner IN (TABLE ordinary)), p.proowner) AS author \
+         ON p.oid = named.oid OR author IN (TABLE ordinary) \
        CROSS JOIN pg_identify_object(code.class, code.object, 0) AS o \
-     WHERE p.proowner IN (TABLE ordinary) OR code.owner IN (TABLE ordinary) AND NOT (p.provolatile = 'i' \
+     WHERE author IN (TABLE ordinary) OR code.owner IN (TABLE ordinary) AND NOT (p.provolatile = 'i' \
        OR p.provolatile = 's' AND p.oid < 16384 AND p.proname !~ '_to_xml|^current_setting$|^pg_' \
        OR p.proname = 'nextval' AND code.class IN ('pg_attrdef'::regclass, 'pg_type'::regclass) \
        OR p.proname ~ '^(random|clock_timestamp|gen_random_uuid|uuid.*)$') \

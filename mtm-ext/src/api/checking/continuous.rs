@@ -33,8 +33,8 @@ const TRIES: u32 = 5;
 const SAMPLES: usize = 20;
 /// What is wrong with a table whose file is damaged on a node.
 const UNREADABLE: &str = "cannot be read";
-const DAMAGED: &str =
-    "Its file may be damaged: docs/checking.md says how to mend it from the other nodes.";
+const DAMAGED: &str = "Its file may be damaged: docs/checking.md says how to mend it from the other nodes. \
+     First see in that node's log that no function of an index has raised the error.";
 /// Tables that are named one by one.
 const NAMED: usize = 10;
 /// Objects with other definitions that are remembered.

@@ -80,7 +80,9 @@ pub const DIFFERS: [&str; 2] = [
 pub fn without_value(why: &str) -> String {
     let [begin, end] = DIFFERS;
     match why.split_once(begin) {
-        Some((before, _)) if !why.contains(end) => format!("{before}{begin}; {end}"),
+        Some((before, _)) if !why.contains(" row for a value of ") && !why.contains(end) => {
+            format!("{before}{begin}; {end}")
+        }
         _ => why.to_owned(),
     }
 }

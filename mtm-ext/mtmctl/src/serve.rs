@@ -119,7 +119,7 @@ fn for_everybody(mut line: Line) -> Line {
         line.problem.truncate(start.len());
     }
     // Objects are named after roles, their memberships and their settings, too.
-    if line.advice.contains("mtm.compare_definitions()") {
+    if line.advice.starts_with("SELECT * FROM mtm.compare_definitions()") {
         "a definition is not the same on all nodes".clone_into(&mut line.problem);
         "SELECT * FROM mtm.compare_definitions() shows it to a superuser."
             .clone_into(&mut line.advice);

@@ -110,11 +110,7 @@ impl Problem {
     fn new(level: Level, what: impl Into<String>, advice: impl Into<String>) -> Self {
         // Names that users have chosen must not end a line or a field for whoever reads this.
         let plain = |text: String| readable(text.replace(char::is_control, " "));
-        Self {
-            level,
-            what: plain(health::without_value(&what.into())),
-            advice: plain(advice.into()),
-        }
+        Self { level, what: plain(what.into()), advice: plain(advice.into()) }
     }
 }
 
@@ -137,7 +133,11 @@ impl Report {
         let problem = |text: &str| {
             let mut fields = text.split(FIELD);
             let level = Level::parse(fields.next()?);
-            Some(Problem::new(level, fields.next()?, fields.next().unwrap_or_default()))
+            let what = match fields.next()? {
+                reason if reason.starts_with("disabled: ") => health::without_value(reason),
+                other => other.to_owned(),
+            };
+            Some(Problem::new(level, what, fields.next().unwrap_or_default()))
         };
         let problems = parts.next().unwrap_or_default();
         let problems = problems.split(RECORD).filter_map(problem).collect();

@@ -522,7 +522,11 @@ fn hold_back_grants(found: &mut [Finding]) {
     for one in found {
         let [has, wanted] = [&one.found, &one.expected]
             .map(|list| list.iter().flat_map(|list| list.split(", ")).collect::<BTreeSet<_>>());
-        if one.is(&["grant "]) && !wanted.is_subset(&has) && unguarded.contains(&table(one)) {
+        let is_new = |right: &&str| !has.contains(format!("{right} WITH GRANT OPTION").as_str());
+        if one.is(&["grant "])
+            && wanted.difference(&has).any(is_new)
+            && unguarded.contains(&table(one))
+        {
             POLICIES_FIRST.clone_into(&mut one.repair);
         }
     }
@@ -616,6 +620,20 @@ mod tests {
             repairs([node("bob", "a"), node("-", "b")]),
             ["ALTER TYPE", "ALTER TYPE", "ALTER OWNER"]
         );
+    }
+
+    #[test]
+    fn only_more_rights_wait_for_policies() {
+        let node = |text| {
+            definitions(
+                ["grant g", "policy p"]
+                    .map(|object| row([object, "t", text, "-", "change", "-"]))
+                    .into(),
+            )
+        };
+        let nodes = ["SELECT", "SELECT WITH GRANT OPTION"].map(node);
+        assert_eq!(findings(&nodes, |_| 0)[0].repair, "change");
+        assert_eq!(findings(&nodes, |_| 1)[0].repair, POLICIES_FIRST);
     }
 
     #[test]

@@ -198,10 +198,17 @@ fn stops_when_the_last_client_has_gone(a: &Arena) -> Result<()> {
     // For this one nodes have more sessions with each other.
     let other = a.on(1)?;
     other.run("BEGIN; ALTER TABLE b_waits ADD v int")?;
+    let health =
+        a.ask(3, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'mtm-health'")?.parse()?;
     let postmaster = three.postmaster().context("node 3 does not run")?;
     kill(Pid::from_raw(postmaster), Signal::SIGTERM)?;
     until("new clients are refused", SOON, || Ok(three.connect().is_err().then_some(())))?;
-    client.run("SELECT pg_sleep(2); INSERT INTO b_stops VALUES (2); COMMIT")?;
+    let mut sleeps = std::collections::BTreeSet::new();
+    until("the node has looked who is left", SOON, || {
+        sleeps.extend(crate::process::sleep_number(health));
+        Ok((sleeps.len() > 3).then_some(()))
+    })?;
+    client.run("INSERT INTO b_stops VALUES (2); COMMIT")?;
     ensure!(a.ask(1, "SELECT count(*) FROM b_stops")? == "2", "the last client was not served");
     drop(client);
     let stopped =

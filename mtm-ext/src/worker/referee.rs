@@ -21,7 +21,7 @@ const LOOK_US: u64 = 250_000;
 const CLEAN_US: u64 = 5_000_000;
 
 /// Fails where anybody may have made functions of the referee's names, and where a superuser would call what an ordinary
-/// role can replace.
+/// role can replace. A namesake that makes the request ambiguous shows here, and not only when a node is lost.
 const REQUIRE_REFEREE: &str = "DO $$ BEGIN \
     IF NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'referee') THEN \
     RAISE 'the database does not have the extension referee'; END IF; \
@@ -42,7 +42,8 @@ const REQUIRE_REFEREE: &str = "DO $$ BEGIN \
         JOIN pg_trigger t ON t.tgrelid = c.oid JOIN pg_proc p ON p.oid = t.tgfoid \
         WHERE e.extname = 'referee' \
         AND (t.tgisinternal OR t.tgqual IS NOT NULL OR NOT pg_has_role(p.proowner, c.relowner, 'MEMBER'))) THEN \
-    RAISE 'the tables of the extension referee have triggers that may belong to other roles: drop them'; END IF; END $$";
+    RAISE 'the tables of the extension referee have triggers that may belong to other roles: drop them'; END IF; \
+    PERFORM referee.request_grant(0, 0::bigint, ''::text, 0::bigint) WHERE false; END $$";
 
 /// What there is of the connection.
 enum State {

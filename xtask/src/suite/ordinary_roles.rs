@@ -268,7 +268,14 @@ fn no_referee_of_theirs(a: &Arena) -> Result<()> {
     ensure!(!was_asked()?, "a superuser has called his function");
     // One that fits a number without a type better is not called in its place.
     judge.run("CREATE FUNCTION referee.clean(int, text) RETURNS void LANGUAGE sql AS ''")?;
+    // One that fits as well is found out before a node needs the grant.
+    let namesake = "FUNCTION referee.request_grant(int, bigint, text, bigint, int";
+    judge.run(&format!("CREATE {namesake} DEFAULT 0) RETURNS void LANGUAGE sql AS ''"))?;
     asks("ord_judge")?;
+    says(
+        "the referee: function referee.request_grant(integer, bigint, text, bigint) is not unique",
+    )?;
+    judge.run(&format!("DROP {namesake})"))?;
     until("the referee is asked", WITHIN, || Ok(was_asked()?.then_some(())))?;
     drop(judge);
     own.cluster.destroy()

@@ -7,7 +7,7 @@
 use super::effects::Effects;
 use super::{capture, captured, context, emit, temporary_dependencies};
 use crate::pg::catalog::has_value;
-use crate::pg::parse::{bytes, c_text, elements, literal, tag};
+use crate::pg::parse::{bytes, c_text, elements, literal, oids, tag};
 use crate::pg::spi::Spi;
 use crate::pg::{compat, rights, session};
 use crate::report;
@@ -239,10 +239,27 @@ pub(crate) fn set(table: pg_sys::Oid, column: &[u8], value: &[u8]) {
         if indexed && own != value {
             // The statement has built them with this node's value.
             let before = function_rights::adopt(table, super::replay_timeout::building(table));
-            compat::rebuild_indexes(table);
+            rebuild_valid_indexes(table);
             before.restore();
         }
         super::retry_without_functions::has_come(table, number);
+    }
+}
+
+/// An invalid one would become valid, and stay as it is on the origin.
+///
+/// # Safety
+/// The table is locked exclusively.
+unsafe fn rebuild_valid_indexes(table: pg_sys::Oid) {
+    // SAFETY: the caller's promise; the list is a copy.
+    unsafe {
+        let open = pg_sys::table_open(table, pg_sys::NoLock as i32);
+        let indexes = oids(pg_sys::RelationGetIndexList(open));
+        pg_sys::table_close(open, pg_sys::NoLock as i32);
+        for index in indexes.into_iter().filter(|index| pg_sys::get_index_isvalid(*index)) {
+            compat::rebuild_index(index, pg_sys::get_rel_persistence(index));
+            pg_sys::CommandCounterIncrement();
+        }
     }
 }
 

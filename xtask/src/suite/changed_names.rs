@@ -56,6 +56,7 @@ checks!("changed_names":
     nor_are_their_sequences_set,
     relations_of_others_are_dropped,
     large_objects_written_by_an_old_expression,
+    a_default_makes_no_index_valid,
 );
 
 const SOON: Duration = Duration::from_secs(60);
@@ -1077,5 +1078,37 @@ fn no_plan_keeps_a_sequence_for_the_next_role(a: &Arena) -> Result<()> {
     session.run("ROLLBACK; DROP SEQUENCE cn_dumped")?;
     let refused = refused?;
     ensure!(refused.state == "42501", "{refused}");
+    Ok(())
+}
+
+/// Only peers build indexes anew for the origin's value.
+fn a_default_makes_no_index_valid(a: &Arena) -> Result<()> {
+    let eve = owner(a, "cn_invalid")?;
+    eve.run(
+        "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (0), (1);
+         CREATE FUNCTION port() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN RETURN current_setting('port'); END $$",
+    )?;
+    let fails_everywhere = |create: &str| {
+        eve.refused(create)?;
+        let builds =
+            "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'CALL pg_temp.mtm_index_step%'";
+        until("the peers' builds have ended", Duration::from_secs(20), || {
+            Ok(a.expect(builds, "0").ok())
+        })
+    };
+    fails_everywhere("CREATE INDEX CONCURRENTLY ON t ((1 / id))")?;
+    eve.run("DELETE FROM t WHERE id = 0")?;
+    let invalid = "SELECT count(*) FROM pg_index WHERE indrelid = 'cn_invalid.t'::regclass AND NOT indisvalid";
+    a.expect(invalid, "1")?;
+    eve.run("ALTER TABLE t ADD x int DEFAULT port() UNIQUE")?;
+    a.expect(invalid, "1")?;
+    for rebuilds in ["TRUNCATE t", "ALTER TABLE t ADD y float DEFAULT random()"] {
+        eve.run("INSERT INTO t VALUES (2, 2), (4, 4)")?;
+        fails_everywhere("CREATE UNIQUE INDEX CONCURRENTLY ON t ((id % 2))")?;
+        eve.run("DELETE FROM t WHERE id = 4")?;
+        eve.run(rebuilds)?;
+        a.same(invalid)?;
+    }
+    eve.run("DROP TABLE t")?;
     Ok(())
 }

@@ -337,6 +337,14 @@ pub fn may_use(schema: Oid) -> bool {
         != 0
 }
 
+/// Whether the current user may write in a language that exists.
+pub fn may_use_language(name: &str) -> bool {
+    let Some((name, usage)) = name.into_datum().zip("USAGE".into_datum()) else { return false };
+    let function = Oid::from(pg_sys::F_HAS_LANGUAGE_PRIVILEGE_TEXT_TEXT);
+    // SAFETY: inside a transaction, the server's function with its two arguments, which returns a bool.
+    unsafe { pg_sys::OidFunctionCall2Coll(function, pg_sys::InvalidOid, name, usage) }.value() != 0
+}
+
 /// Whether the role may execute this function.
 pub fn may_call(role: Oid, function: Oid) -> bool {
     let Some(execute) = "EXECUTE".into_datum() else { return false };

@@ -19,6 +19,7 @@ checks!("remote_calls":
     their_tables_are_like_others,
     their_plans_serve_clients,
     what_is_temporary_stays_so,
+    a_revoked_language_is_named,
 );
 
 /// A session of a new role, in whose schema `f()` is a remote function with this body, and `notes` a table for all.
@@ -198,4 +199,16 @@ fn what_is_temporary_stays_so(a: &Arena) -> Result<()> {
     session.run("CREATE TABLE t(id int PRIMARY KEY)")?;
     session.run("SELECT f()")?;
     a.expect("SELECT count(*) FROM rc_target.t", "0")
+}
+
+/// Peers call the function from a block of that language. No retry would help.
+fn a_revoked_language_is_named(a: &Arena) -> Result<()> {
+    let mute = caller(a, "rc_mute", "NULL")?;
+    a.run(1, "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC")?;
+    let refused = mute.refused("SELECT f()");
+    a.run(1, "GRANT USAGE ON LANGUAGE plpgsql TO PUBLIC")?;
+    let refused = refused?;
+    ensure!(refused.state == "42501" && refused.hint.contains("GRANT USAGE"), "{refused}");
+    mute.run("SELECT f()")?;
+    Ok(())
 }

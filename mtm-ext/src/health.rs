@@ -62,29 +62,11 @@ pub fn load(kind: &str, why: &str) {
         "put-back" => Cause::PutBack,
         _ => Cause::LogLost,
     };
-    let shown = without_value(why);
+    let shown = mtm_node::older_reasons::stored(why);
     if shown != why {
         pgrx::log!("multimaster: this node has left the cluster: {why}");
     }
     set(cause, &shown);
-}
-
-/// How the reason for [`Cause::Differs`] begins, and how it ends.
-pub const DIFFERS: [&str; 2] = [
-    "its data differ from the other nodes'",
-    "see this server's log for the value; repair the row here under application_name mtm_admin, then run \
-     SELECT mtm.return_to_cluster() here",
-];
-
-/// A reason for everybody to read. Release 1.5 has stored and reported that one with the value of a key.
-pub fn without_value(why: &str) -> String {
-    let [begin, end] = DIFFERS;
-    match why.split_once(begin) {
-        Some((before, _)) if !why.contains(" row for a value of ") && !why.contains(end) => {
-            format!("{before}{begin}; {end}")
-        }
-        _ => why.to_owned(),
-    }
 }
 
 /// Clears a cause.

@@ -17,6 +17,7 @@ pub mod identity;
 pub mod lock_manager;
 pub mod message;
 mod node;
+pub mod older_reasons;
 mod peer_message;
 pub mod protocol;
 pub mod reach;

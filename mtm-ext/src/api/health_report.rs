@@ -133,10 +133,7 @@ impl Report {
         let problem = |text: &str| {
             let mut fields = text.split(FIELD);
             let level = Level::parse(fields.next()?);
-            let what = match fields.next()? {
-                reason if reason.starts_with("disabled: ") => health::without_value(reason),
-                other => other.to_owned(),
-            };
+            let what = mtm_node::older_reasons::reported(&status, fields.next()?);
             Some(Problem::new(level, what, fields.next().unwrap_or_default()))
         };
         let problems = parts.next().unwrap_or_default();

@@ -73,7 +73,7 @@ fn leave(suspect: &Suspect, others_have_it: bool, nodes: NodeSet) {
         false => ("a row", "do not have it"),
     };
     // Everybody may read why a node stays out.
-    let [begin, end] = health::DIFFERS;
+    let [begin, end] = mtm_node::older_reasons::DIFFERS;
     let why = format!(
         "{begin}: table {} has {here} for a value of {} although nodes {} {there}; {end}",
         suspect.table.as_str(),

@@ -186,23 +186,22 @@ fn before_script(extension: Oid) {
     }
 }
 
-/// What a call can find in a schema, each with the other transaction that has written it.
+/// What other transactions have put into a schema for a call to find: catalog, OID, name and owner.
 ///
 /// # Safety
 /// Inside a transaction, with a snapshot that may be used.
-unsafe fn callable(
-    schema: Oid,
-    snapshot: pg_sys::Snapshot,
-) -> HashSet<(Oid, Oid, pg_sys::TransactionId)> {
+unsafe fn callable(schema: Oid, snapshot: pg_sys::Snapshot) -> HashSet<(Oid, Oid, Vec<u8>, Oid)> {
     let mut found = HashSet::new();
     for class in [pg_sys::ProcedureRelationId, pg_sys::TypeRelationId] {
-        // SAFETY: the caller's promise. Rows of both catalogs begin with OID, name and schema.
+        // SAFETY: the caller's promise. Rows of both catalogs begin with OID, name, schema and owner.
         unsafe {
             catalog::scan(class, None, [(3, schema)], snapshot, |row| {
                 let fields = pg_sys::GETSTRUCT(row);
                 let counts = class == pg_sys::ProcedureRelationId || can_be_called(&*fields.cast());
                 if counts && !catalog::is_written_now(row) {
-                    found.insert((class, *fields.cast::<Oid>(), catalog::writer(row)));
+                    let head = fields.cast::<pg_sys::FormData_pg_proc>();
+                    let name = parse::bytes((*head).proname.data.as_ptr());
+                    found.insert((class, (*head).oid, name, (*head).proowner));
                 }
                 false
             });

@@ -280,6 +280,9 @@ fn no_namesake_comes_meanwhile(a: &Arena) -> Result<()> {
             boss.run("ROLLBACK")?;
         }
     }
+    // Anybody can have a function's row written anew, with a grant that grants nothing.
+    other.run("BEGIN; GRANT EXECUTE ON FUNCTION mtm.status() TO PUBLIC")?;
+    boss.run("ALTER EXTENSION multimaster UPDATE")?;
     drop((boss, other));
     place.drop()
 }

@@ -246,7 +246,7 @@ pub(crate) fn set(table: pg_sys::Oid, column: &[u8], value: &[u8]) {
     }
 }
 
-/// An invalid one would become valid, and stay as it is on the origin.
+/// An invalid one would become valid, and stay as it is on the origin. That node has looked for duplicates.
 ///
 /// # Safety
 /// The table is locked exclusively.
@@ -257,7 +257,7 @@ unsafe fn rebuild_valid_indexes(table: pg_sys::Oid) {
         let indexes = oids(pg_sys::RelationGetIndexList(open));
         pg_sys::table_close(open, pg_sys::NoLock as i32);
         for index in indexes.into_iter().filter(|index| pg_sys::get_index_isvalid(*index)) {
-            compat::rebuild_index(index, pg_sys::get_rel_persistence(index));
+            compat::rebuild_index(index, false);
             pg_sys::CommandCounterIncrement();
         }
     }

@@ -161,7 +161,7 @@ fn validate_indexes(view: pg_sys::Relation) {
         pg_sys::CommandCounterIncrement();
         for index in oids(pg_sys::RelationGetIndexList(view)) {
             if !pg_sys::get_index_isvalid(index) {
-                compat::rebuild_index(index, pg_sys::get_rel_persistence(index));
+                compat::rebuild_index(index, true);
             }
         }
     }

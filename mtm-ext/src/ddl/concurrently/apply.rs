@@ -259,7 +259,7 @@ unsafe fn rebuild(index: pg_sys::Oid, table: pg_sys::Oid) {
         let is_his = pg_sys::has_privs_of_role(pg_sys::GetUserId(), owner);
         let path = (!is_his)
             .then(|| function_rights::adopt(table, crate::ddl::replay_timeout::building(table)));
-        compat::rebuild_index(index, pg_sys::get_rel_persistence(index));
+        compat::rebuild_index(index, true);
         if let Some(path) = path {
             path.restore();
         }

@@ -110,15 +110,21 @@ pub fn holds_lock(tag: &pg_sys::LOCKTAG, mode: pg_sys::LOCKMODE) -> bool {
     unsafe { pg_sys::LockHeldByMe(tag, mode, false) }
 }
 
-/// Builds an index anew.
+/// Builds an index anew. Only if it `checks` do duplicates fail.
 ///
 /// # Safety
 /// The index exists, and its table is locked.
-pub unsafe fn rebuild_index(index: pg_sys::Oid, persistence: c_char) {
+pub unsafe fn rebuild_index(index: pg_sys::Oid, checks: bool) {
     let params = pg_sys::ReindexParams::default();
     // SAFETY: the caller's promise; no statement is told about it.
     unsafe {
-        pg_sys::reindex_index(core::ptr::null(), index, false, persistence, &raw const params);
+        pg_sys::reindex_index(
+            core::ptr::null(),
+            index,
+            !checks,
+            pg_sys::get_rel_persistence(index),
+            &raw const params,
+        );
     }
 }
 

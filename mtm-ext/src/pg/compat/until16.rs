@@ -115,14 +115,16 @@ pub fn holds_lock(tag: &pg_sys::LOCKTAG, mode: pg_sys::LOCKMODE) -> bool {
     unsafe { pg_sys::LockHeldByMe(tag, mode) }
 }
 
-/// Builds an index anew.
+/// Builds an index anew. Only if it `checks` do duplicates fail.
 ///
 /// # Safety
 /// The index exists, and its table is locked.
-pub unsafe fn rebuild_index(index: pg_sys::Oid, persistence: c_char) {
+pub unsafe fn rebuild_index(index: pg_sys::Oid, checks: bool) {
     let mut params = pg_sys::ReindexParams::default();
     // SAFETY: the caller's promise.
-    unsafe { pg_sys::reindex_index(index, false, persistence, &raw mut params) }
+    unsafe {
+        pg_sys::reindex_index(index, !checks, pg_sys::get_rel_persistence(index), &raw mut params)
+    }
 }
 
 /// Builds the indexes of a table and of its TOAST table anew.

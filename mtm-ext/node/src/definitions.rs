@@ -158,7 +158,7 @@ impl Finding {
             if let Some(statement) = self.repair.strip_prefix(condition)
                 && is_untrusted
                 && !self.is_his()
-                && !statement.starts_with("DROP ")
+                && !(expected.is_none() && statement.starts_with("DROP "))
             {
                 let trust = NEEDS.replacen("-- If", ", and", 1);
                 self.repair = format!("{}{trust}{statement}", condition.trim_end_matches(": "));

@@ -45,6 +45,7 @@ checks!("repairs":
     what_is_his_there_alone_is_not_called,
     many_differences_hide_no_guard,
     grant_options_are_told_apart,
+    a_view_made_anew_warns_of_his_code,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -816,5 +817,17 @@ fn grant_options_are_told_apart(a: &Arena) -> Result<()> {
         &format!("CREATE TABLE rep_a.t(); {} {}", grant("INSERT", ""), grant("SELECT", option)),
         &grant("INSERT", option),
         &[("on table rep_a.t", "REVOKE"), ("in schema rep_a for rep_bob", "ALTER DEFAULT")],
+    )
+}
+
+fn a_view_made_anew_warns_of_his_code(a: &Arena) -> Result<()> {
+    let view = |value| {
+        format!("CREATE MATERIALIZED VIEW rep_a.m AS SELECT '{{{value}}}'::rep_b.d[] WITH NO DATA")
+    };
+    proposes(
+        a,
+        &view(1),
+        &format!("DROP MATERIALIZED VIEW rep_a.m; {}", view(2)),
+        &[("view rep_a.m", "-- If nobody needs what it deletes, and you trust")],
     )
 }

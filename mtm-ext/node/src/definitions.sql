@@ -363,6 +363,7 @@ WITH parts AS (
            CASE WHEN a.grantee = 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(a.grantee)) END AS grantee,
            string_agg(i.item, ', ' ORDER BY i.item COLLATE "C") FILTER (WHERE NOT a.is_grantable) AS plain,
            string_agg(i.item, ', ' ORDER BY i.item COLLATE "C") FILTER (WHERE a.is_grantable) AS grantable,
+           string_agg(i.item || ' WITH GRANT OPTION', ', ' ORDER BY i.item COLLATE "C") FILTER (WHERE a.is_grantable) AS options,
            quote_ident(pg_get_userbyid(nullif(a.grantor, o.owner))) AS grantor
       FROM owned AS o
      CROSS JOIN LATERAL aclexplode(coalesce(o.acl, acldefault(o.kind, o.owner))) AS a
@@ -937,7 +938,7 @@ SELECT format('grant%s to %s on %s', ' by ' || p.grantor, p.who, p.object), p.ob
        d.unmake || ' CASCADE; ' || d.make, concat(d.unmake, CASE WHEN p.grantable IS NOT NULL THEN ' CASCADE' END)
   FROM rights AS p
  CROSS JOIN LATERAL (
-     SELECT concat_ws(', ', p.plain, replace(p.grantable, ', ', ' WITH GRANT OPTION, ') || ' WITH GRANT OPTION') AS def,
+     SELECT concat_ws(', ', p.plain, p.options) AS def,
             concat_ws('; ', 'GRANT ' || p.plain || ' ON ' || p.target || ' TO ' || p.grantee,
                       'GRANT ' || p.grantable || ' ON ' || p.target || ' TO ' || p.grantee || ' WITH GRANT OPTION') AS make,
             -- For ALL the server may act as a role of the grantor's that has more.

@@ -134,6 +134,7 @@ impl Server {
                 command
             }
         };
+        withhold_passwords(&mut command);
         // A server that goes on holds what it was given.
         let status = command.stdin(Stdio::null()).stdout(Stdio::null()).status();
         let started = status.context("could not start the server")?.success();
@@ -337,6 +338,13 @@ fn debian_cluster(settings: &Path, data: &Path) -> Option<[String; 2]> {
         }
     }
     None
+}
+
+/// Keeps a container's passwords from a server: any role reads its environment in PL/Perl.
+pub(crate) fn withhold_passwords(server: &mut Command) {
+    for name in ["POSTGRES_PASSWORD", "MTM_PASSWORD", "MTM_CONNINFO"] {
+        server.env_remove(name);
+    }
 }
 
 /// Refuses root, as PostgreSQL's own programs do, and says who it should be.

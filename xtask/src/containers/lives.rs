@@ -81,6 +81,9 @@ pub(super) fn more_and_fewer(nodes: &[Node]) -> Result<()> {
     at_once(two, |node| node.start(&image()))?;
     is_one_cluster(nodes)?;
     load.goes_on()?;
+    // What any role reads in PL/Perl.
+    two[0]
+        .ask("COPY (SELECT WHERE false) TO PROGRAM 'test -z \"$POSTGRES_PASSWORD\"'; SELECT 1")?;
 
     // Until somebody drops them, they may come back with what they have.
     at_once(two, stop)?;

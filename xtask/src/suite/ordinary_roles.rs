@@ -295,6 +295,8 @@ fn no_password_is_seen(a: &Arena) -> Result<()> {
     new.make_home()?;
     let mut join = super::mtmctl::join(&tool, &one, &new)?;
     join.arg("--conninfo").arg(format!("{} password=hush-hush", new.conninfo()));
+    // As in a container.
+    join.env("POSTGRES_PASSWORD", "hush-hush");
     own.cluster.nodes.push(new);
     let look = "SELECT query FROM pg_stat_activity WHERE strpos(query, 'hush-' || 'hush') > 0";
     let mut seen = Vec::new();
@@ -305,6 +307,8 @@ fn no_password_is_seen(a: &Arena) -> Result<()> {
     }
     joins.join().ok().context("the thread has panicked")??;
     ensure!(seen.is_empty(), "{seen:?}");
+    // What any role reads in PL/Perl.
+    own.run(2, "COPY (SELECT WHERE false) TO PROGRAM 'test -z \"$POSTGRES_PASSWORD\"'")?;
     drop(monitor);
     own.cluster.destroy()
 }

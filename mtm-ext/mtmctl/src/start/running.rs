@@ -81,6 +81,7 @@ impl Programs {
         command.arg("-D").arg(data);
         command.arg("-c").arg(format!("config_file={}", self.config.display()));
         command.stdin(Stdio::null());
+        crate::server::withhold_passwords(&mut command);
         command
     }
 

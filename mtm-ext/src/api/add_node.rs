@@ -18,8 +18,6 @@ use pgrx::prelude::*;
 /// How long users' two-phase transactions are waited for, in microseconds.
 const USERS_WITHIN_US: u64 = 10_000_000;
 const LOOK_US: u64 = 50_000;
-/// How long a member may take to say that it is online, in microseconds.
-const ONLINE_WITHIN_US: u64 = 10_000_000;
 /// How long a node that has joined may take to be online, in microseconds.
 const JOINED_WITHIN_US: u64 = 30_000_000;
 
@@ -195,22 +193,7 @@ fn one_at_a_time(all: &mut [Member]) {
 
 /// Who is absent would not know the new node when it comes back.
 fn refuse_absent(config: &config::Config) {
-    let start = proc::now();
-    let absent = loop {
-        let (members, online) = crate::machine::look(|node| {
-            let membership = node.membership();
-            (membership.current().generation.members, membership.members_online())
-        })
-        .unwrap_or_default();
-        let absent = config.set().difference(online);
-        // Right after a node was dropped the others have not said yet that they are in the new generation.
-        let is_coming = !absent.is_empty() && absent.is_subset(members);
-        if !is_coming || proc::now().since(start) > ONLINE_WITHIN_US {
-            break absent;
-        }
-        proc::wait(None, Some(LOOK_US));
-        proc::check_interrupts();
-    };
+    let absent = config.set().difference(members::online_of(config.set()));
     if !absent.is_empty() {
         refuse(
             format!("all nodes must be online when one is added; missing: {absent}"),

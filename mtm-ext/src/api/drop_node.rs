@@ -64,16 +64,13 @@ pub(super) fn take_out(me: NodeId, node: NodeId) {
         refuse("a node cannot drop itself", "", "Run mtm.drop_node() on another node.");
     }
     let config = members::config();
-    let view = machine::look(|node| {
-        let membership = node.membership();
-        (membership.current().generation.configured, membership.members_online())
-    });
-    let Some((present, online)) = view else { refuse("this node left the cluster", "", "") };
+    let present = machine::look(|node| node.membership().current().generation.configured);
+    let Some(present) = present else { refuse("this node left the cluster", "", "") };
     if !present.nodes.contains(node) {
         return give_up(&config, node);
     }
     let Some(wanted) = present.dropping(node) else { refuse("this is the last node", "", "") };
-    let rest = online.without(node);
+    let rest = members::online_of(present.nodes.without(node));
     if !wanted.has_majority(rest) {
         refuse(
             format!("the nodes that would go on are too few: {rest} of {}", present.nodes),

@@ -5,7 +5,7 @@ use crate::pg::{proc, shmem, xact};
 use crate::requirements::{self, Facts};
 use crate::{config, guc, machine, report};
 use mtm_core::{NodeId, NodeSet};
-use mtm_generations::Configuration;
+use mtm_generations::{Configuration, NodeStatus};
 use pgrx::prelude::*;
 use std::io;
 
@@ -13,6 +13,8 @@ use std::io;
 const AGREED_WITHIN_US: u64 = 20_000_000;
 /// How long this node's own processes may take to follow it, in microseconds.
 const FOLLOWED_WITHIN_US: u64 = 20_000_000;
+/// How long a member may take to say that it is online, in microseconds.
+const ONLINE_WITHIN_US: u64 = 10_000_000;
 const LOOK_US: u64 = 20_000;
 
 /// A node, and a connection to it.
@@ -20,6 +22,30 @@ pub struct Member {
     pub id: NodeId,
     pub conninfo: String,
     pub conn: Conn,
+}
+
+/// Right after a change, members are not online in the new generation yet, or have not said so.
+fn await_generation(mut is_coming: impl FnMut() -> bool) {
+    let start = proc::now();
+    while is_coming() && proc::now().since(start) <= ONLINE_WITHIN_US {
+        proc::wait(None, Some(LOOK_US));
+        proc::check_interrupts();
+    }
+}
+
+/// Which of these nodes are online, after a wait for those that are members.
+pub fn online_of(nodes: NodeSet) -> NodeSet {
+    let mut online = NodeSet::EMPTY;
+    await_generation(|| {
+        let (members, heard) = machine::look(|node| {
+            let membership = node.membership();
+            (membership.current().generation.members, membership.members_online())
+        })
+        .unwrap_or_default();
+        online = heard.intersection(nodes);
+        online != members.intersection(nodes)
+    });
+    online
 }
 
 /// Raises an ERROR about the state of the cluster.
@@ -56,6 +82,9 @@ pub fn require_member(function: &str) -> NodeId {
             format!("{function}() cannot run in a transaction that has written")
         );
     }
+    await_generation(|| {
+        machine::look(|node| node.membership().status().0) == Some(NodeStatus::Recovery)
+    });
     let serves = machine::look(|node| node.serves()) == Some(true);
     let Some(me) = shmem::header().me().filter(|_| serves) else {
         let reason = crate::cluster::status_reason();

@@ -25,6 +25,7 @@ checks!("joining":
     grows_from_one_node,
     copied_before_commits_are_durable,
     a_copy_pulls_nothing_by_a_subscription,
+    two_are_dropped_in_a_row,
 );
 
 /// What a write may wait for at most while a node joins or goes: on a busy machine, too.
@@ -590,5 +591,29 @@ fn a_copy_pulls_nothing_by_a_subscription(a: &Arena) -> Result<()> {
     }
     own.cluster.destroy()?;
     ensure!(!has_pulled, "the copy alone has the row");
+    Ok(())
+}
+
+/// Right after a change a node has not heard yet that the others are online again.
+fn two_are_dropped_in_a_row(a: &Arena) -> Result<()> {
+    let settings = [
+        ("max_prepared_transactions", "600"),
+        ("max_worker_processes", "700"),
+        ("multimaster.heartbeat_send_timeout", "1s"),
+        ("multimaster.heartbeat_recv_timeout", "5s"),
+    ];
+    let own = Arena::new(a.cluster.beside("in-a-row", Kind::Multimaster, 5, &settings)?);
+    own.cluster.node(4)?.stop()?;
+    own.cluster.node(5)?.stop()?;
+    until("three go on", GO_ON_WITHIN, || {
+        let online = own.ask(1, "SELECT gen_members, gen_members_online FROM mtm.status()")?;
+        Ok((online == "{1,2,3},{1,2,3}").then_some(()))
+    })?;
+    let dropped =
+        admin(&own, 1)?.run("SELECT mtm.drop_node(5), mtm.drop_node(4), mtm.drop_node(3)");
+    let left = own.ask(1, "SELECT gen_configured FROM mtm.status()");
+    own.cluster.destroy()?;
+    dropped?;
+    ensure!(left? == "{1,2}", "others are left");
     Ok(())
 }

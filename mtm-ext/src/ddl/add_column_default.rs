@@ -246,7 +246,8 @@ pub(crate) fn set(table: pg_sys::Oid, column: &[u8], value: &[u8]) {
     }
 }
 
-/// An invalid one would become valid, and stay as it is on the origin. That node has looked for duplicates.
+/// An invalid one would become valid, and stay as it is on the origin. That node has looked for duplicates,
+/// but not among this one's unlogged rows.
 ///
 /// # Safety
 /// The table is locked exclusively.
@@ -256,8 +257,10 @@ unsafe fn rebuild_valid_indexes(table: pg_sys::Oid) {
         let open = pg_sys::table_open(table, pg_sys::NoLock as i32);
         let indexes = oids(pg_sys::RelationGetIndexList(open));
         pg_sys::table_close(open, pg_sys::NoLock as i32);
+        let is_unlogged =
+            pg_sys::get_rel_persistence(table) as u8 == pg_sys::RELPERSISTENCE_UNLOGGED;
         for index in indexes.into_iter().filter(|index| pg_sys::get_index_isvalid(*index)) {
-            compat::rebuild_index(index, false);
+            compat::rebuild_index(index, is_unlogged && !super::replays());
             pg_sys::CommandCounterIncrement();
         }
     }

@@ -57,6 +57,7 @@ checks!("changed_names":
     relations_of_others_are_dropped,
     large_objects_written_by_an_old_expression,
     a_default_makes_no_index_valid,
+    a_default_makes_no_duplicates,
 );
 
 const SOON: Duration = Duration::from_secs(60);
@@ -1110,5 +1111,19 @@ fn a_default_makes_no_index_valid(a: &Arena) -> Result<()> {
         a.same(invalid)?;
     }
     eve.run("DROP TABLE t")?;
+    Ok(())
+}
+
+/// The origin does not see a peer's unlogged rows.
+fn a_default_makes_no_duplicates(a: &Arena) -> Result<()> {
+    let (eve, port) = (owner(a, "cn_twice")?, a.cluster.node(2)?.port);
+    eve.run(&format!(
+        "CREATE UNLOGGED TABLE u (id int); CREATE FUNCTION port() RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN RETURN nullif(current_setting('port')::int, {port}); END $$"
+    ))?;
+    a.run(2, "INSERT INTO cn_twice.u VALUES (1), (2)")?;
+    let refused = eve.refused("ALTER TABLE u ADD x int DEFAULT port() UNIQUE")?;
+    ensure!(refused.to_string().contains("unique index"), "{refused}");
+    eve.run("DROP TABLE u")?;
     Ok(())
 }

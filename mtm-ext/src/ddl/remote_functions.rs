@@ -117,7 +117,10 @@ unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
         }
         (arguments, call_text(call, values))
     };
-    let text = in_block(&text);
+    rights::require_plpgsql(rights::User::current().role());
+    arguments.iter().for_each(|argument| rights::require_type_name(argument.of));
+    let body = [b"BEGIN EXECUTE ", &literal(&text)[..], b"; END"].concat();
+    let text = [b"DO LANGUAGE plpgsql ", &literal(&body)[..]].concat();
     let identity = context::identity();
     let (transaction_time, statement_time) = context::times();
     mark_replicable();
@@ -138,20 +141,6 @@ unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
         statement_stack::begin(Running { everywhere: true, touched, ..Running::default() });
     // SAFETY: as above.
     Begun { number, query: unsafe { prepared(call, &column, &arguments, desc) } }
-}
-
-/// The query as a statement for the other nodes. An ERROR if they would refuse that, which keeps a returning one out.
-fn in_block(query: &[u8]) -> Vec<u8> {
-    if !rights::may_use_language("plpgsql") {
-        report::error(
-            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
-            "permission denied for language plpgsql",
-            "Other nodes call a function of \"multimaster.remote_functions\" from a block in that language.",
-            "GRANT USAGE ON LANGUAGE plpgsql to the role that calls it.",
-        );
-    }
-    let body = [b"BEGIN EXECUTE ", &literal(query)[..], b"; END"].concat();
-    [b"DO LANGUAGE plpgsql ", &literal(&body)[..]].concat()
 }
 
 /// Ends the call, in whose place the server takes the query for executed, with so many rows.

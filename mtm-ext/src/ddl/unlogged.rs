@@ -5,7 +5,7 @@ use super::{context, emit};
 use crate::pg::catalog::{self, Known, qualified_name};
 use crate::pg::conn::{Conn, ConnError};
 use crate::pg::encoding::{as_database, as_utf8};
-use crate::pg::rights::User;
+use crate::pg::rights::{self, User};
 use crate::pg::shmem::health::Values;
 use crate::pg::{compat, parse, shmem, sqlrun};
 use crate::report;
@@ -117,7 +117,7 @@ pub(super) fn gather(table: pg_sys::Oid) {
     // SAFETY: the lock of the statement to come.
     unsafe { pg_sys::LockRelationOid(table, pg_sys::AccessExclusiveLock as i32) };
     // It may have got another owner during the wait, or be gone.
-    if !crate::pg::rights::owns(table) {
+    if !rights::owns(table) {
         return;
     }
     // On other nodes its name may still be another table's. One that this transaction has made has no rows there.
@@ -235,6 +235,7 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
     );
     let (transaction_time, statement_time) = context::times();
     let owner = User::of_owner(table).past_policies();
+    rights::require_plpgsql(owner.role());
     context::lock_name(owner.role());
     emit(&Message::Statement(Statement {
         rows: Rows::None,

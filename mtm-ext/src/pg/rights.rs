@@ -337,12 +337,37 @@ pub fn may_use(schema: Oid) -> bool {
         != 0
 }
 
-/// Whether the current user may write in a language that exists.
-pub fn may_use_language(name: &str) -> bool {
-    let Some((name, usage)) = name.into_datum().zip("USAGE".into_datum()) else { return false };
-    let function = Oid::from(pg_sys::F_HAS_LANGUAGE_PRIVILEGE_TEXT_TEXT);
-    // SAFETY: inside a transaction, the server's function with its two arguments, which returns a bool.
-    unsafe { pg_sys::OidFunctionCall2Coll(function, pg_sys::InvalidOid, name, usage) }.value() != 0
+/// Before other nodes are sent a DO block for this role. They would refuse it with 40001, and a returning one stay out.
+pub fn require_plpgsql(role: Oid) {
+    let function = Oid::from(pg_sys::F_HAS_LANGUAGE_PRIVILEGE_OID_TEXT_TEXT);
+    let [name, usage] = ["plpgsql", "USAGE"].map(|text| text.into_datum().expect("not null"));
+    // SAFETY: inside a transaction, the server's function with its three arguments, which returns a bool.
+    let may = unsafe {
+        pg_sys::OidFunctionCall3Coll(function, pg_sys::InvalidOid, role.into(), name, usage)
+    };
+    if may.value() == 0 {
+        crate::report::error(
+            pgrx::PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+            "permission denied for language plpgsql",
+            "Other nodes execute a block in that language for this statement.",
+            "GRANT USAGE ON LANGUAGE plpgsql to the caller of a remote function, or the owner of the table.",
+        );
+    }
+}
+
+/// An ERROR, as the server's own, unless the current user may name this type.
+pub fn require_type_name(of: Oid) {
+    let address =
+        pg_sys::ObjectAddress { classId: pg_sys::TypeRelationId, objectId: of, objectSubId: 0 };
+    // SAFETY: look-ups inside a transaction; the name is a copy.
+    unsafe {
+        let schema = pg_sys::get_object_namespace(&raw const address);
+        if !may_use(schema) {
+            let (refused, name) =
+                (pg_sys::AclResult::ACLCHECK_NO_PRIV, pg_sys::get_namespace_name(schema));
+            pg_sys::aclcheck_error(refused, pg_sys::ObjectType::OBJECT_SCHEMA, name);
+        }
+    }
 }
 
 /// Whether the role may execute this function.

@@ -20,6 +20,7 @@ checks!("remote_calls":
     their_plans_serve_clients,
     what_is_temporary_stays_so,
     a_revoked_language_is_named,
+    a_closed_schema_is_named,
 );
 
 /// A session of a new role, in whose schema `f()` is a remote function with this body, and `notes` a table for all.
@@ -201,14 +202,33 @@ fn what_is_temporary_stays_so(a: &Arena) -> Result<()> {
     a.expect("SELECT count(*) FROM rc_target.t", "0")
 }
 
-/// Peers call the function from a block of that language. No retry would help.
+/// Peers execute a block in that language for these. No retry would help.
 fn a_revoked_language_is_named(a: &Arena) -> Result<()> {
     let mute = caller(a, "rc_mute", "NULL")?;
+    a.run(1, "CREATE UNLOGGED TABLE rc_mute.u(id int PRIMARY KEY); ALTER TABLE rc_mute.u OWNER TO rc_mute")?;
+    a.run(2, "INSERT INTO rc_mute.u VALUES (1)")?;
     a.run(1, "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC")?;
-    let refused = mute.refused("SELECT f()");
-    a.run(1, "GRANT USAGE ON LANGUAGE plpgsql TO PUBLIC")?;
-    let refused = refused?;
-    ensure!(refused.state == "42501" && refused.hint.contains("GRANT USAGE"), "{refused}");
+    let refusals = ["SELECT f()", "ALTER TABLE u SET LOGGED"].map(|sql| mute.refused(sql));
+    a.run(1, "GRANT USAGE ON LANGUAGE plpgsql TO PUBLIC; DROP TABLE rc_mute.u")?;
+    for refused in refusals {
+        let refused = refused?;
+        ensure!(refused.state == "42501" && refused.hint.contains("GRANT USAGE"), "{refused}");
+    }
     mute.run("SELECT f()")?;
+    Ok(())
+}
+
+/// Peers read the types of arguments by their names.
+fn a_closed_schema_is_named(a: &Arena) -> Result<()> {
+    let outside = caller(a, "rc_outside", "NULL")?;
+    a.run(
+        1,
+        "CREATE SCHEMA rc_closed; CREATE TYPE rc_closed.e AS ENUM ('a');
+         CREATE FUNCTION rc_outside.f(rc_closed.e) RETURNS void LANGUAGE plpgsql AS 'BEGIN END'",
+    )?;
+    let refused = outside.refused("SELECT f('a')")?;
+    ensure!(refused.state == "42501" && refused.message.contains("rc_closed"), "{refused}");
+    a.run(1, "GRANT USAGE ON SCHEMA rc_closed TO rc_outside")?;
+    outside.run("SELECT f('a')")?;
     Ok(())
 }

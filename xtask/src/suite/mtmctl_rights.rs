@@ -33,6 +33,7 @@ checks!("mtmctl_rights":
     views_without_data_stay_so,
     rows_without_a_key_are_found_again,
     no_view_is_filled_for_another_role,
+    no_call_finds_a_namesake,
 );
 
 /// Tells the server's log when it has a superuser's rights, or can get them.
@@ -625,6 +626,35 @@ fn no_view_is_filled_for_another_role(a: &Arena) -> Result<()> {
         .owner()?
         .one("SELECT string_agg(matviewname, ' ') FROM pg_matviews WHERE ispopulated")?;
     ensure!(filled == "ctl_own", "{filled}");
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// The old side knows what it calls by number, the dump by name.
+fn no_call_finds_a_namesake(a: &Arena) -> Result<()> {
+    let (old, new) = (Owned::new(a, "ctl-call-old")?, Owned::new(a, "ctl-call-new")?);
+    old.server.session(1)?.run(
+        "SET search_path = public; CREATE TABLE t(id int PRIMARY KEY, secret text);
+         CREATE FUNCTION mask(anyelement) RETURNS text LANGUAGE sql AS 'SELECT NULL::text';
+         CREATE FUNCTION sees(anyelement, anyelement) RETURNS bool LANGUAGE sql AS 'SELECT false';
+         CREATE OPERATOR === (leftarg = anyelement, rightarg = anyelement, function = sees);
+         CREATE VIEW masked AS SELECT mask(secret) FROM t; CREATE POLICY p ON t USING (id === id)",
+    )?;
+    let owner = old.owner()?;
+    // None of these takes another role's place.
+    owner.run(
+        "CREATE TYPE span AS RANGE (subtype = int); CREATE TABLE sees(id int PRIMARY KEY);
+         CREATE FUNCTION own(int) RETURNS int RETURN 1; CREATE FUNCTION own(text) RETURNS int RETURN 2;
+         CREATE VIEW harmless AS SELECT span(1, 2), own(1)",
+    )?;
+    old.moves(&new, &["--check"], true, &[])?;
+    owner.run(
+        "CREATE DOMAIN mask AS text; CREATE FUNCTION mask(text) RETURNS text RETURN $1;
+         CREATE OPERATOR === (leftarg = int, rightarg = int, function = int4eq)",
+    )?;
+    let named =
+        ["type public.mask", "function public.mask(text)", "operator public.===(integer,integer)"];
+    old.moves(&new, &["--check"], false, &named)?;
     old.server.destroy()?;
     new.server.destroy()
 }

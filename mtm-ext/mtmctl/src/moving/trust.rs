@@ -14,8 +14,7 @@ use std::collections::BTreeSet;
 /// Materialized views count whoever owns them, with all that they read: their functions could make any of these.
 /// Operators count wherever they are: the planner puts one in the place of its negator or commutator.
 /// So do operator classes, validators, and what superusers' functions, aggregates and base types are known to need;
-/// and overloads of a function that is called: the dump has its name, and the new side chooses anew. It may
-/// choose a constructor of his range, which belongs to a superuser.
+/// and overloads of a function that is called: the dump has its name, and the new side chooses anew.
 const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE NOT rolsuper), \
      refreshed(relation) AS (SELECT oid FROM pg_class WHERE relkind = 'm' \
        UNION SELECT d.refobjid FROM refreshed JOIN (SELECT tableoid, oid, ev_class FROM pg_rewrite WHERE ev_type = '1' \
@@ -52,15 +51,13 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
        UNION ALL SELECT t.tableoid, t.oid, c.relowner, concat(':funcid ', t.tgfoid, ' ', t.tgqual) \
          FROM pg_trigger AS t JOIN pg_class AS c ON c.oid = t.tgrelid WHERE t.tgenabled IN ('A', 'R')) \
      SELECT DISTINCT translate(format('%s %s calls %s, as role %s has written', o.type, o.identity, p.oid::regprocedure, \
-       (CASE WHEN author IN (TABLE ordinary) THEN author ELSE code.owner END)::regrole), E'\\n\\r', '  ') \
+       (CASE WHEN p.proowner IN (TABLE ordinary) THEN p.proowner ELSE code.owner END)::regrole), E'\\n\\r', '  ') \
      FROM code CROSS JOIN regexp_matches(code.tree, ':(?:funcid|opfuncid|aggfnoid|winfnoid) ([0-9]+)', 'g') AS m(found) \
        JOIN pg_proc AS named ON named.oid::text = m.found[1] \
        JOIN pg_proc AS p ON (p.proname, p.pronamespace) = (named.proname, named.pronamespace) \
-       JOIN coalesce((SELECT typowner FROM pg_type WHERE oid = p.prorettype AND oid <> named.prorettype \
-           AND typtype IN ('r', 'm') AND p.prolang = 12 AND typowner IN (TABLE ordinary)), p.proowner) AS author \
-         ON p.oid = named.oid OR author IN (TABLE ordinary) \
+         AND (p.oid = named.oid OR p.proowner IN (TABLE ordinary)) \
        CROSS JOIN pg_identify_object(code.class, code.object, 0) AS o \
-     WHERE author IN (TABLE ordinary) OR code.owner IN (TABLE ordinary) AND NOT (p.provolatile = 'i' \
+     WHERE p.proowner IN (TABLE ordinary) OR code.owner IN (TABLE ordinary) AND NOT (p.provolatile = 'i' \
        OR p.provolatile = 's' AND p.oid < 16384 AND p.proname !~ '_to_xml|^current_setting$|^pg_' \
        OR p.proname = 'nextval' AND code.class IN ('pg_attrdef'::regclass, 'pg_type'::regclass) \
        OR p.proname ~ '^(random|clock_timestamp|gen_random_uuid|uuid.*)$') \
@@ -71,6 +68,24 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
      UNION SELECT format('view %s of role %s reads as who fills a materialized view', oid::regclass, relowner::regrole) \
      FROM pg_class, pg_options_to_table(reloptions) WHERE oid IN (TABLE refreshed) AND relowner IN (TABLE ordinary) \
        AND CASE option_name WHEN 'security_invoker' THEN option_value::bool END ORDER BY 1";
+
+/// What an ordinary role has named like another one's function or operator that something calls, also a view or policy:
+/// the new side may choose his. A call with one argument can be read as a cast, though not to the type of a table.
+/// The constructors of his range belong to a superuser.
+const NAMESAKES: &str = "WITH named(class, object, schema, name, owner, is_like_cast) AS ( \
+       SELECT tableoid, oid, pronamespace, proname, coalesce((SELECT typowner FROM pg_depend JOIN pg_type AS t \
+           ON (refclassid, refobjid) = (t.tableoid, t.oid) WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'i')), proowner), \
+         1 BETWEEN pronargs - pronargdefaults AND pronargs FROM pg_proc AS p WHERE oid >= 16384 \
+       UNION ALL SELECT tableoid, oid, oprnamespace, oprname, oprowner, false FROM pg_operator WHERE oid >= 16384 \
+       UNION ALL SELECT tableoid, oid, typnamespace, typname, typowner, true FROM pg_type WHERE oid >= 16384 AND typrelid = 0) \
+     SELECT translate(format('%s of role %s can take the place of %s', pg_describe_object(his.class, his.object, 0), \
+       his.owner::regrole, pg_describe_object(called.class, called.object, 0)), E'\\n\\r', '  ') \
+     FROM named AS called JOIN named AS his USING (schema, name) \
+     WHERE called.class <> 'pg_type'::regclass AND (his.class = called.class OR called.is_like_cast) \
+       AND NOT pg_has_role(his.owner, called.owner, 'USAGE') AND EXISTS (SELECT FROM pg_depend AS d \
+         WHERE (refclassid, refobjid, deptype) = (called.class, called.object, 'n') \
+           AND classid NOT IN ('pg_operator'::regclass, 'pg_amop'::regclass, 'pg_amproc'::regclass, 'pg_cast'::regclass)) \
+     ORDER BY 1";
 
 /// What ordinary roles have made that a name in the dump may find in the place of the old side's.
 const PRESENT: &str = "SELECT translate(format('the new side has %s %s of role %s already', o.type, o.identity, \
@@ -187,6 +202,7 @@ pub(super) const ADVICE: &str = "what ordinary roles have written would run as a
 /// What would get a superuser's rights on the `new` side, of all that a session of the old one sees.
 pub(super) fn brought(old: &mut Session, new: &Node) -> Result<Vec<String>> {
     let mut found = old.ask(CODE)?.concat();
+    found.extend(old.ask(NAMESAKES)?.concat());
     // A role that is there already stays as it is, and gets the members and functions of its namesake.
     let (roles, powers) =
         (old.ask("SELECT rolname FROM pg_roles WHERE NOT rolsuper")?.concat(), old.ask(POWERS)?);

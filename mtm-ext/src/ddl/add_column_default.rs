@@ -217,6 +217,12 @@ pub(crate) fn set(table: pg_sys::Oid, column: &[u8], value: &[u8]) {
     // SAFETY: as ALTER TABLE does it, under its lock; an error is raised for a missing column.
     unsafe {
         pg_sys::LockRelationOid(table, pg_sys::AccessExclusiveLock as i32);
+        // These rows are this node's own, and have passed their constraints with its value. A replay may have none.
+        if pg_sys::get_rel_persistence(table) as u8 == pg_sys::RELPERSISTENCE_UNLOGGED
+            && !super::replays()
+        {
+            return;
+        }
         let number = pg_sys::get_attnum(table, column.as_ptr());
         let of = pg_sys::get_atttype(table, number);
         let (own, indexed) = if number > 0 { value_of(table, number) } else { Default::default() };
@@ -246,8 +252,7 @@ pub(crate) fn set(table: pg_sys::Oid, column: &[u8], value: &[u8]) {
     }
 }
 
-/// An invalid one would become valid, and stay as it is on the origin. That node has looked for duplicates,
-/// but not among this one's unlogged rows.
+/// An invalid one would become valid, and stay as it is on the origin. That node has looked for duplicates.
 ///
 /// # Safety
 /// The table is locked exclusively.
@@ -257,10 +262,8 @@ unsafe fn rebuild_valid_indexes(table: pg_sys::Oid) {
         let open = pg_sys::table_open(table, pg_sys::NoLock as i32);
         let indexes = oids(pg_sys::RelationGetIndexList(open));
         pg_sys::table_close(open, pg_sys::NoLock as i32);
-        let is_unlogged =
-            pg_sys::get_rel_persistence(table) as u8 == pg_sys::RELPERSISTENCE_UNLOGGED;
         for index in indexes.into_iter().filter(|index| pg_sys::get_index_isvalid(*index)) {
-            compat::rebuild_index(index, is_unlogged && !super::replays());
+            compat::rebuild_index(index, false);
             pg_sys::CommandCounterIncrement();
         }
     }

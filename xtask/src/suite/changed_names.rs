@@ -57,7 +57,7 @@ checks!("changed_names":
     relations_of_others_are_dropped,
     large_objects_written_by_an_old_expression,
     a_default_makes_no_index_valid,
-    a_default_makes_no_duplicates,
+    unlogged_rows_keep_their_default,
 );
 
 const SOON: Duration = Duration::from_secs(60);
@@ -1114,16 +1114,19 @@ fn a_default_makes_no_index_valid(a: &Arena) -> Result<()> {
     Ok(())
 }
 
-/// The origin does not see a peer's unlogged rows.
-fn a_default_makes_no_duplicates(a: &Arena) -> Result<()> {
-    let (eve, port) = (owner(a, "cn_twice")?, a.cluster.node(2)?.port);
-    eve.run(&format!(
-        "CREATE UNLOGGED TABLE u (id int); CREATE FUNCTION port() RETURNS int IMMUTABLE LANGUAGE plpgsql AS
-           $$ BEGIN RETURN nullif(current_setting('port')::int, {port}); END $$"
-    ))?;
+/// Their node has checked constraints with its own value, and the origin does not see them.
+fn unlogged_rows_keep_their_default(a: &Arena) -> Result<()> {
+    let (eve, [one, two]) =
+        (owner(a, "cn_twice")?, [a.cluster.node(1)?.port, a.cluster.node(2)?.port]);
+    eve.run(
+        "CREATE UNLOGGED TABLE u (id int); CREATE FUNCTION port(unless int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN RETURN nullif(current_setting('port')::int, unless); END $$",
+    )?;
     a.run(2, "INSERT INTO cn_twice.u VALUES (1), (2)")?;
-    let refused = eve.refused("ALTER TABLE u ADD x int DEFAULT port() UNIQUE")?;
-    ensure!(refused.to_string().contains("unique index"), "{refused}");
-    eve.run("DROP TABLE u")?;
-    Ok(())
+    eve.run(&format!("ALTER TABLE u ADD x int DEFAULT port({one}) NOT NULL, ADD y int DEFAULT port(0) CHECK (y = {two})"))?;
+    let rows = a.ask(2, "SELECT DISTINCT x, y FROM cn_twice.u")?;
+    ensure!(rows == format!("{two},{two}"), "{rows}");
+    eve.run(&format!("ALTER TABLE u ADD z int DEFAULT port({two}) UNIQUE"))?;
+    eve.run("ALTER TABLE u SET LOGGED")?;
+    a.expect("SELECT count(x), count(z) FROM cn_twice.u", "2,0")
 }

@@ -67,7 +67,7 @@ impl Silence {
                             .filter(|one| crate::pg::rights::owns(*one));
                         own.for_each(rows::give_up_calling);
                     }
-                    (table, new_columns(alter))
+                    (table, new_columns(alter, table))
                 }
                 _ => (pg_sys::InvalidOid, Vec::new()),
             };
@@ -98,12 +98,15 @@ impl Silence {
                     (number, pg_sys::get_rel_relkind(table) as u8)
                 };
                 if local_tables::is_local(table) {
+                    if column.not_null && !catalog::has_value(table, number) && has_rows(table) {
+                        give_up();
+                    }
                     warn_of_missing_values(table, &column.name);
                 }
-                let has_rows = kind == pg_sys::RELKIND_RELATION
+                let is_filled = kind == pg_sys::RELKIND_RELATION
                     && !table_rewrite::was_emptied(table)
                     && !local_tables::is_local(table);
-                if has_rows && !catalog::has_value(table, number) {
+                if is_filled && !catalog::has_value(table, number) {
                     EXPECTED.with_borrow_mut(|expected| expected.push((table, number)));
                 }
             }
@@ -264,16 +267,24 @@ unsafe fn has_index(constraint: *const pg_sys::Constraint) -> bool {
 ///
 /// # Safety
 /// A tree of the parser.
-unsafe fn new_columns(alter: *mut pg_sys::AlterTableStmt) -> Vec<Column> {
+unsafe fn new_columns(alter: *mut pg_sys::AlterTableStmt, table: Oid) -> Vec<Column> {
     let mut columns = Vec::new();
     // SAFETY: the caller's promise; constraints are changed before the server reads them.
     unsafe {
-        for command in elements::<pg_sys::AlterTableCmd>((*alter).cmds) {
+        let commands = elements::<pg_sys::AlterTableCmd>((*alter).cmds);
+        for &command in &commands {
             if (*command).subtype != AlterTableType::AT_AddColumn {
                 continue;
             }
+            let name = bytes((*(*command).def.cast::<pg_sys::ColumnDef>()).colname);
+            let drops = |one: &*mut pg_sys::AlterTableCmd| {
+                (**one).subtype == AlterTableType::AT_DropColumn && bytes((**one).name) == name
+            };
+            // IF NOT EXISTS leaves it as it is.
+            let stays = pg_sys::get_attnum(table, c_text(&name).as_ptr()) != 0
+                && !commands.iter().any(drops);
             let all = constraints(command);
-            if !all.iter().any(|one| (**one).contype == ConstrType::CONSTR_DEFAULT) {
+            if stays || !all.iter().any(|one| (**one).contype == ConstrType::CONSTR_DEFAULT) {
                 continue;
             }
             let mut not_null = false;
@@ -281,7 +292,6 @@ unsafe fn new_columns(alter: *mut pg_sys::AlterTableStmt) -> Vec<Column> {
                 (*one).contype = ConstrType::CONSTR_NULL;
                 not_null = true;
             }
-            let name = bytes((*(*command).def.cast::<pg_sys::ColumnDef>()).colname);
             columns.push(Column { name, not_null });
         }
     }
@@ -384,17 +394,25 @@ pub(super) fn check_rewrite(relation: Oid) {
 /// After a statement that has added these columns. In a local table no value comes from the origin in place of one that has
 /// not passed its domains.
 pub(super) fn check_new_columns(mut columns: impl Iterator<Item = (Oid, i16)>) {
-    // SAFETY: look-ups in tables that the statement has locked; the snapshot is a constant of the server.
+    // SAFETY: look-ups in tables that the statement has locked.
     let is_unchecked = |(table, number)| unsafe {
         let is_domain = |of: &Oid| pg_sys::get_typtype(*of) as u8 == pg_sys::TYPTYPE_DOMAIN;
-        pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_RELATION
-            && local_tables::is_local(table)
+        local_tables::is_local(table)
+            && has_rows(table)
             && catalog::has_value(table, number)
             && rows::types_within(pg_sys::get_atttype(table, number)).iter().any(is_domain)
-            && catalog::scan(table, None, [], &raw mut pg_sys::SnapshotSelfData, |_| true)
     };
     if SILENT.load(Relaxed) && columns.any(is_unchecked) {
         give_up();
+    }
+}
+
+/// Of a relation that the statement has locked.
+fn has_rows(table: Oid) -> bool {
+    // SAFETY: no row is read; the snapshot is a constant of the server.
+    unsafe {
+        pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_RELATION
+            && catalog::scan(table, None, [], &raw mut pg_sys::SnapshotSelfData, |_| true)
     }
 }
 

@@ -30,6 +30,8 @@ checks!("no_more_rights":
     values_that_do_not_fit_their_column,
     values_that_do_not_fit_an_inner_type,
     new_indexes_fail_later,
+    no_local_row_lacks_a_required_value,
+    a_retry_leaves_present_columns,
 );
 
 const SOON: Duration = Duration::from_secs(30);
@@ -517,4 +519,40 @@ fn new_indexes_fail_later(a: &Arena) -> Result<()> {
     a.run(1, &mended)?;
     a.run(3, "REINDEX INDEX n_fresh_i")?;
     a.expect("SET enable_seqscan = off; SELECT sum(id) FROM n_fresh WHERE n_at_once(id) > 0", "4")
+}
+
+/// The server relies on NOT NULL when it reads a row.
+fn no_local_row_lacks_a_required_value(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let mended = fails_on_three(a, "n_required")?;
+    a.run(1, "CREATE TABLE n_lacking(id int); SELECT mtm.make_table_local('n_lacking')")?;
+    a.run(3, "INSERT INTO n_lacking VALUES (1)")?;
+    without_three(a, "ALTER TABLE n_lacking ADD c int NOT NULL DEFAULT n_required(7)")?;
+    stays_out(a, 3, &["could not replay"])?;
+    admin(a, 3)?.run(&mended)?;
+    all_are_online(a)?;
+    a.run(1, &mended)?;
+    ensure!(a.ask(3, "SELECT c FROM n_lacking")? == "7", "the row lacks its value");
+    a.run(1, "DROP TABLE n_lacking").map(drop)
+}
+
+fn a_retry_leaves_present_columns(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    fails_on_three(a, "n_beside")?;
+    a.run(
+        1,
+        "CREATE TABLE n_present(id int PRIMARY KEY, c int); INSERT INTO n_present VALUES (1);
+         CREATE UNLOGGED TABLE n_present_too() INHERITS (n_present)",
+    )?;
+    without_three(
+        a,
+        "ALTER TABLE n_present ADD IF NOT EXISTS c int NOT NULL DEFAULT 1, ADD d int DEFAULT n_beside(7)",
+    )?;
+    all_are_online(a)?;
+    a.run(3, "INSERT INTO n_present VALUES (2, NULL, 1)")?;
+    a.expect("SELECT count(c), sum(d) FROM n_present", "0,8")
 }

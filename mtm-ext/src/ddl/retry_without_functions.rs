@@ -14,6 +14,8 @@ use crate::{report, rows};
 use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use pgrx::pg_sys::{self, AlterTableType, ConstrType, NodeTag, Oid};
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
 
 /// Whether functions are silent.
 static SILENT: AtomicBool = AtomicBool::new(false);
@@ -34,6 +36,8 @@ thread_local! {
 struct Column {
     name: Vec<u8>,
     not_null: bool,
+    /// Children that have it already, and so get no value.
+    merged: Vec<Oid>,
 }
 
 /// While this exists, functions of users answer nothing.
@@ -91,7 +95,8 @@ impl Silence {
             if column.not_null {
                 forbid_nulls(self.table, &column.name);
             }
-            for table in local_tables::family(self.table) {
+            let family = local_tables::family(self.table).into_iter();
+            for table in family.filter(|table| !column.merged.contains(table)) {
                 // SAFETY: catalog look-ups of tables that the statement has locked.
                 let (number, kind) = unsafe {
                     let number = pg_sys::get_attnum(table, c_text(&column.name).as_ptr());
@@ -268,7 +273,10 @@ unsafe fn has_index(constraint: *const pg_sys::Constraint) -> bool {
 /// # Safety
 /// A tree of the parser.
 unsafe fn new_columns(alter: *mut pg_sys::AlterTableStmt, table: Oid) -> Vec<Column> {
-    let mut columns = Vec::new();
+    let (mut columns, mut added) = (Vec::new(), BTreeSet::new());
+    if table == pg_sys::InvalidOid {
+        return columns;
+    }
     // SAFETY: the caller's promise; constraints are changed before the server reads them.
     unsafe {
         let commands = elements::<pg_sys::AlterTableCmd>((*alter).cmds);
@@ -280,32 +288,51 @@ unsafe fn new_columns(alter: *mut pg_sys::AlterTableStmt, table: Oid) -> Vec<Col
             let drops = |one: &*mut pg_sys::AlterTableCmd| {
                 (**one).subtype == AlterTableType::AT_DropColumn && bytes((**one).name) == name
             };
+            let has_it = |table: &Oid| {
+                pg_sys::get_attnum(*table, c_text(&name).as_ptr()) != 0
+                    && !commands.iter().any(drops)
+            };
             // IF NOT EXISTS leaves it as it is.
-            let stays = pg_sys::get_attnum(table, c_text(&name).as_ptr()) != 0
-                && !commands.iter().any(drops);
+            let stays = has_it(&table) || !added.insert(name.clone());
             let all = constraints(command);
-            if stays || !all.iter().any(|one| (**one).contype == ConstrType::CONSTR_DEFAULT) {
+            if stays || !all.iter().any(|one| gives_value(*one)) {
                 continue;
             }
+            let merged = local_tables::family(table).into_iter().filter(has_it).collect();
             let mut not_null = false;
             for one in all.into_iter().filter(|one| (**one).contype == ConstrType::CONSTR_NOTNULL) {
                 (*one).contype = ConstrType::CONSTR_NULL;
                 not_null = true;
             }
-            columns.push(Column { name, not_null });
+            columns.push(Column { name, not_null, merged });
         }
     }
     columns
 }
 
+/// Whether it is a default, and more than the word NULL.
+///
+/// # Safety
+/// A constraint of the parser.
+unsafe fn gives_value(constraint: *const pg_sys::Constraint) -> bool {
+    // SAFETY: the caller's promise; the expression is read as what its tag says.
+    unsafe {
+        let value = (*constraint).raw_expr;
+        (*constraint).contype == ConstrType::CONSTR_DEFAULT
+            && !(tag(value) == NodeTag::T_A_Const && (*value.cast::<pg_sys::A_Const>()).isnull)
+    }
+}
+
 /// NOT NULL without a look at the rows: a constraint says that there is none.
 fn forbid_nulls(table: Oid, column: &[u8]) {
     let (table, column) = (catalog::qualified_name(table), quoted(column));
-    let alter = |what: [&[u8]; 3]| [b"ALTER TABLE ", &table[..], &what.concat()].concat();
+    let alter = |what: &[&[u8]]| [b"ALTER TABLE ", &table[..], &what.concat()].concat();
+    // No owner is to have taken it.
+    let name = format!("mtm_not_null_{:x}", RandomState::new().hash_one(())).into_bytes();
     for text in [
-        alter([b" ADD CONSTRAINT mtm_not_null CHECK (", &column, b" IS NOT NULL)"]),
-        alter([b" ALTER ", &column, b" SET NOT NULL"]),
-        alter([b" DROP CONSTRAINT mtm_not_null", b"", b""]),
+        alter(&[b" ADD CONSTRAINT ", &name, b" CHECK (", &column, b" IS NOT NULL)"]),
+        alter(&[b" ALTER ", &column, b" SET NOT NULL"]),
+        alter(&[b" DROP CONSTRAINT ", &name]),
     ] {
         let text = c_text(&text);
         // SAFETY: inside the transaction; a fresh tree and its text.

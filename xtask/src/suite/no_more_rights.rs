@@ -546,13 +546,15 @@ fn a_retry_leaves_present_columns(a: &Arena) -> Result<()> {
     a.run(
         1,
         "CREATE TABLE n_present(id int PRIMARY KEY, c int); INSERT INTO n_present VALUES (1);
-         CREATE UNLOGGED TABLE n_present_too() INHERITS (n_present)",
+         CREATE UNLOGGED TABLE n_present_too() INHERITS (n_present); CREATE TABLE n_merged(d int) INHERITS (n_present);
+         ALTER TABLE n_present ADD CONSTRAINT mtm_not_null CHECK (id > 0)",
     )?;
     without_three(
         a,
-        "ALTER TABLE n_present ADD IF NOT EXISTS c int NOT NULL DEFAULT 1, ADD d int DEFAULT n_beside(7)",
+        "ALTER TABLE n_present ADD IF NOT EXISTS c int NOT NULL DEFAULT 1, ADD d int DEFAULT n_beside(7),
+           ADD IF NOT EXISTS d int NOT NULL DEFAULT 1, ADD e int DEFAULT NULL, ADD f int NOT NULL DEFAULT 1",
     )?;
     all_are_online(a)?;
-    a.run(3, "INSERT INTO n_present VALUES (2, NULL, 1)")?;
-    a.expect("SELECT count(c), sum(d) FROM n_present", "0,8")
+    a.run(3, "INSERT INTO n_present VALUES (2, NULL, NULL)")?;
+    a.expect("SELECT count(c), sum(d) FROM n_present", "0,7")
 }

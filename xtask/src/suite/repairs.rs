@@ -46,6 +46,7 @@ checks!("repairs":
     many_differences_hide_no_guard,
     grant_options_are_told_apart,
     a_view_made_anew_warns_of_his_code,
+    an_owner_comes_before_a_rename,
 );
 
 const MADE: &str = include_str!("repairs/made.sql");
@@ -829,5 +830,14 @@ fn a_view_made_anew_warns_of_his_code(a: &Arena) -> Result<()> {
         &view(1),
         &format!("DROP MATERIALIZED VIEW rep_a.m; {}", view(2)),
         &[("view rep_a.m", "-- If nobody needs what it deletes, and you trust")],
+    )
+}
+
+fn an_owner_comes_before_a_rename(a: &Arena) -> Result<()> {
+    proposes(
+        a,
+        "SET ROLE rep_bob; CREATE TABLE rep_b.t(id int PRIMARY KEY, b int)",
+        "ALTER TABLE rep_b.t OWNER TO CURRENT_USER; ALTER TABLE rep_b.t RENAME b TO c",
+        &[("owner of table rep_b.t", "ALTER")],
     )
 }

@@ -17,7 +17,8 @@ pub(super) fn rename(all: &mut [Finding]) {
         let of_type = format!(" of {object}");
         let (mut is_inherited, mut has_parents) = (false, true);
         for one in all.iter_mut().filter(|one| one.on == on && one.relation == relation) {
-            if relation.is_some() || one.object.ends_with(&of_type) {
+            // Only its owner renames them.
+            if (relation.is_some() || one.object.ends_with(&of_type)) && !one.is(&["owner of "]) {
                 is_inherited |= one.repair == INHERITED;
                 has_parents &= !(one.object.starts_with("parent ") && one.found.is_none());
                 NAMES_FIRST.clone_into(&mut one.repair);

@@ -24,3 +24,4 @@ WITH RECURSIVE named(class, oid, schema, name, owner) AS (
          SELECT f.class, inhparent FROM pg_inherits WHERE f.class = 'pg_class'::regclass AND inhrelid = f.oid) AS n(class, oid)
 )
 SELECT DISTINCT concat(n.schema::regnamespace, '.', n.name) AS name FROM found JOIN named AS n USING (class, oid)
+ WHERE n.schema::regnamespace::text !~ '^pg_temp'

@@ -107,7 +107,7 @@ fn attempt(
     ))
 }
 
-/// At most [`MOST`] objects. Up to half are those for which other repairs wait, and which may need others in turn.
+/// At most [`MOST`] objects. Those for which other repairs wait come first, but leave half to the rest: they may need it.
 fn to_show(objects: Vec<&String>) -> BTreeSet<String> {
     if objects.len() > MOST {
         report::notice(format!("only the first {MOST} objects that differ are shown"));

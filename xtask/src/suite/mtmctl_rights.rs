@@ -34,6 +34,7 @@ checks!("mtmctl_rights":
     rows_without_a_key_are_found_again,
     no_view_is_filled_for_another_role,
     no_call_finds_a_namesake,
+    a_later_run_looks_for_forced_policies,
 );
 
 /// Tells the server's log when it has a superuser's rights, or can get them.
@@ -655,6 +656,30 @@ fn no_call_finds_a_namesake(a: &Arena) -> Result<()> {
     let named =
         ["type public.mask", "function public.mask(text)", "operator public.===(integer,integer)"];
     old.moves(&new, &["--check"], false, &named)?;
+    old.server.destroy()?;
+    new.server.destroy()
+}
+
+/// They would hide rows from the copy, and call the owner's functions as the role of `--from`.
+fn a_later_run_looks_for_forced_policies(a: &Arena) -> Result<()> {
+    let (old, new) = (Owned::new(a, "ctl-forced-old")?, Owned::new(a, "ctl-forced-new")?);
+    let role = "CREATE ROLE ctl_mover LOGIN REPLICATION IN ROLE ctl_owner";
+    old.server.session(1)?.run(role)?;
+    new.server.session(1)?.run(role)?;
+    old.owner()?.run("CREATE TABLE ctl_first(id int PRIMARY KEY)")?;
+    let (from, to) = (format!("{} user=ctl_mover", old.conninfo()?), new.conninfo()?);
+    let programs = bindir().display().to_string();
+    let moves =
+        || mtmctl(&old.tool, &["move", "--from", &from, "--to", &to, "--programs", &programs]);
+    let (code, said) = moves()?;
+    ensure!(code == Some(0), "{said}");
+    for side in [&old, &new] {
+        side.owner()?.run("CREATE TABLE ctl_later(id int PRIMARY KEY)")?;
+    }
+    old.owner()?
+        .run("ALTER TABLE ctl_later ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")?;
+    let (code, said) = moves()?;
+    ensure!(code != Some(0) && said.contains("policies of table public.ctl_later"), "{said}");
     old.server.destroy()?;
     new.server.destroy()
 }

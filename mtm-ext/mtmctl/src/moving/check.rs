@@ -257,13 +257,7 @@ fn about_tables(sides: &Sides) -> Result<Vec<(Weight, String)>> {
                  c.oid::regclass, c.relowner::regrole) FROM {TABLES} AND NOT pg_has_role(c.relowner, 'USAGE')"
             ),
         ),
-        (
-            Stops,
-            format!(
-                "SELECT format('policies of table %s apply to its owner: --from needs a role with BYPASSRLS', \
-                 c.oid::regclass) FROM {TABLES} AND pg_has_role(c.relowner, 'USAGE') AND row_security_active(c.oid)"
-            ),
-        ),
+        (Stops, trust::forced_policies()),
         (
             Stops,
             format!(

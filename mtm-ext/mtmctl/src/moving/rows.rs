@@ -83,6 +83,7 @@ pub(super) fn publish(sides: &Sides) -> Result<()> {
 /// Tables that were created on both sides meanwhile belong to the move, too.
 pub(super) fn add(sides: &Sides) -> Result<()> {
     trust::no_stored_role(sides)?;
+    trust::no_forced_policy(sides)?;
     let count = format!("SELECT pg_catalog.count(*) FROM {}", unpublished());
     if sides.old.one(&count, &[])? != "0" {
         let sql = format!("{BEGIN} {} COMMIT;", add_tables());
@@ -116,6 +117,7 @@ pub(super) fn unpublish(sides: &Sides, facts: Facts) -> Result<()> {
 /// Lets the new side copy all tables and follow.
 pub(super) fn subscribe(sides: &Sides) -> Result<()> {
     trust::no_stored_role(sides)?;
+    trust::no_forced_policy(sides)?;
     let step = Step::begin("subscribing, when transactions that write on the old side have ended");
     let sql = format!(
         "CREATE SUBSCRIPTION mtm_move CONNECTION :'from' PUBLICATION mtm_move WITH (slot_name = '{}')",

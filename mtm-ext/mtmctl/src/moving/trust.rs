@@ -2,7 +2,7 @@
 //! it, and before version 16 it applies rows as the owner of the subscription.
 
 use super::schema;
-use super::sides::Sides;
+use super::sides::{Sides, TABLES};
 use crate::sql::{Node, Session};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
@@ -314,6 +314,22 @@ pub(super) fn stored_roles(sides: &Sides) -> Result<Vec<String>> {
 pub(super) fn no_stored_role(sides: &Sides) -> Result<()> {
     let found = stored_roles(sides)?;
     ensure!(found.is_empty(), "{}", found.join("\n"));
+    Ok(())
+}
+
+/// Asks the old side for tables whose policies would hide rows from the copy, and run as the role of `--from`.
+pub(super) fn forced_policies() -> String {
+    format!(
+        "SELECT format('policies of table %s apply to its owner: --from needs a role with BYPASSRLS', \
+         c.oid::regclass) FROM {TABLES} AND pg_has_role(c.relowner, 'USAGE') AND row_security_active(c.oid)"
+    )
+}
+
+/// # Errors
+/// When it has such tables.
+pub(super) fn no_forced_policy(sides: &Sides) -> Result<()> {
+    let found = sides.old.ask(&forced_policies(), &[]).context("could not look at the old side")?;
+    ensure!(found.is_empty(), "{}", found.concat().join("\n"));
     Ok(())
 }
 

@@ -114,6 +114,8 @@ pub struct Options {
     /// isolation: at most so many permutations of each spec.
     #[arg(long, value_name = "N")]
     permutations: Option<std::num::NonZeroUsize>,
+    #[command(flatten)]
+    schedules: crate::isolation::random::Options,
     /// containers: an image that podman has, in place of a new one.
     #[arg(long, value_name = "NAME")]
     image: Option<String>,
@@ -326,6 +328,9 @@ fn run_layer(layer: Layer, options: &Options, logs: &Logs) -> Result<Option<Tall
             options.dir.as_deref(),
         ),
         Layer::Pgsuite => crate::pgsuite::run(&tests_of_postgres(options)?).map(Some),
+        Layer::Isolation if options.schedules.random.is_some() => {
+            crate::isolation::run_random(&tests_of_postgres(options)?, options.schedules).map(Some)
+        }
         Layer::Isolation => {
             crate::isolation::run(&tests_of_postgres(options)?, options.permutations).map(Some)
         }

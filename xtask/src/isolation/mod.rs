@@ -1,12 +1,14 @@
 //! `cargo xtask test isolation`: `PostgreSQL`'s isolation specs, with the sessions of each on three nodes.
 //!
 //! The same runner runs them on one plain server, and what the two say is compared. What differs is listed in
-//! `exceptions.txt`.
+//! `exceptions.txt`. With `--random` it runs schedules that are drawn from `workloads.txt` instead.
 
 mod exceptions;
+pub mod random;
 mod runner;
 mod spec;
 mod waits;
+mod workloads;
 
 use crate::cluster::Cluster;
 use crate::host::default_directory;
@@ -19,7 +21,7 @@ use runner::{Runner, STUCK};
 use spec::Spec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -38,46 +40,89 @@ type Counts = BTreeMap<String, (BTreeSet<String>, usize)>;
 /// # Errors
 /// When they cannot be run at all.
 pub fn run(plan: &Plan, most: Option<NonZeroUsize>) -> Result<Tally> {
+    let specs = specs(&sources::isolation(&home()?)?, &plan.tests)?;
+    let listed = exceptions::all()?;
+    on_both(plan, |both, tally| {
+        let (out, mut counts) = (both[1].dir.with_extension("out"), Counts::new());
+        std::fs::create_dir_all(&out).with_context(|| format!("cannot make {}", out.display()))?;
+        for (name, spec) in &specs {
+            let begun = Instant::now();
+            let listed: Vec<_> = listed.iter().filter(|one| one.spec == name).collect();
+            let numbers = spread(spec.permutations.len(), most);
+            let verdict = compare(both, name, spec, &numbers, &out).and_then(|outcome| {
+                count(&mut counts, name, &listed, &outcome);
+                let verdict = exceptions::judge(&listed, &outcome);
+                if plan.options.verbose && verdict.is_err() {
+                    let files = ["plain", "nodes"].map(|side| out.join(format!("{name}.{side}")));
+                    Command::new("diff").args(["-u", "-F^permutation"]).args(files).status()?;
+                }
+                let (same, differing) = (outcome.same.len(), outcome.differing.len());
+                let seconds = begun.elapsed().as_secs_f64();
+                verdict.map(|()| format!(" ({same} the same, {differing} listed, {seconds:.1} s)"))
+            });
+            note(tally, name, verdict);
+        }
+        println!("{}What each spec said on both is in {}", report(&counts), out.display());
+        Ok(())
+    })
+}
+
+/// Runs random schedules on both, and compares.
+///
+/// # Errors
+/// When they cannot be run at all.
+pub fn run_random(plan: &Plan, options: random::Options) -> Result<Tally> {
+    let mut all = workloads::all()?;
+    let names: Vec<_> = all.iter().map(|one| one.name).collect();
+    for name in &plan.tests {
+        ensure!(names.contains(&name.as_str()), "no workload {name}, only {}", names.join(", "));
+    }
+    all.retain(|one| plan.tests.is_empty() || plan.tests.iter().any(|name| name == one.name));
+    on_both(plan, |both, tally| {
+        all.iter().for_each(|one| note(tally, one.name, random::compare(both, one, options)));
+        Ok(())
+    })
+}
+
+fn home() -> Result<PathBuf> {
     crate::packages::ensure()?;
     let home = default_directory("isolation")?;
     std::fs::create_dir_all(&home).with_context(|| format!("cannot make {}", home.display()))?;
-    let specs = specs(&sources::isolation(&home)?, &plan.tests)?;
-    let listed = exceptions::all()?;
+    Ok(home)
+}
 
-    let dir = std::path::absolute(plan.dir.clone().unwrap_or_else(|| home.join("cluster")))?;
-    let out = dir.with_extension("out");
-    std::fs::create_dir_all(&out).with_context(|| format!("cannot make {}", out.display()))?;
+/// Has a plain server and three nodes for `body`, which have to outlive it.
+fn on_both(
+    plan: &Plan,
+    body: impl FnOnce([&Cluster; 2], &mut Tally) -> Result<()>,
+) -> Result<Tally> {
+    let dir = std::path::absolute(plan.dir.clone().unwrap_or(home()?.join("cluster")))?;
     let ours = SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let set = [&ours[..], &plan.set].concat();
     let nodes = servers::start(&dir, 3, plan.port, &set, plan.profile)?;
     let port = Some(nodes.free_ports(1)?);
     let plain = servers::start(&dir.with_extension("plain"), 1, port, &set, plan.profile)?;
 
-    let (mut tally, mut counts) = (Tally::default(), Counts::new());
-    for (name, spec) in &specs {
-        let begun = Instant::now();
-        let listed: Vec<_> = listed.iter().filter(|one| one.spec == name).collect();
-        let numbers = spread(spec.permutations.len(), most);
-        let verdict = compare([&plain, &nodes], name, spec, &numbers, &out).and_then(|outcome| {
-            count(&mut counts, name, &listed, &outcome);
-            let verdict = exceptions::judge(&listed, &outcome);
-            if plan.options.verbose && verdict.is_err() {
-                let files = ["plain", "nodes"].map(|side| out.join(format!("{name}.{side}")));
-                Command::new("diff").args(["-u", "-F^permutation"]).args(files).status()?;
-            }
-            let (same, differing) = (outcome.same.len(), outcome.differing.len());
-            let seconds = begun.elapsed().as_secs_f64();
-            verdict.map(|()| format!(" ({same} the same, {differing} listed, {seconds:.1} s)"))
-        });
-        note(&mut tally, name, verdict);
-    }
+    let mut tally = Tally::default();
+    body([&plain, &nodes], &mut tally)?;
     note(&mut tally, "no_crash", no_crash(&nodes).map(|()| String::new()));
     let online = servers::wait_online(&nodes, Duration::from_secs(60));
     note(&mut tally, "all_online", online.map(|()| String::new()));
-    println!("{}What each spec said on both is in {}", report(&counts), out.display());
     plain.destroy()?;
     end(nodes, plan.keep || tally.failed > 0)?;
     Ok(tally)
+}
+
+fn side_by_side<T: Send>(
+    on_plain: impl FnOnce() -> Result<T> + Send,
+    on_nodes: impl FnOnce() -> Result<T>,
+) -> Result<[T; 2]> {
+    std::thread::scope(|scope| {
+        let expected = scope.spawn(on_plain);
+        let found = on_nodes();
+        let expected = expected.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        Ok([expected.context("on the plain server")?, found?])
+    })
 }
 
 /// The specs of these names, or all.
@@ -110,12 +155,8 @@ fn compare(
     numbers: &[usize],
     out: &Path,
 ) -> Result<Outcome> {
-    let (expected, found) = std::thread::scope(|scope| {
-        let expected = scope.spawn(|| said_on(plain, name, spec, numbers));
-        let found = said_on(nodes, name, spec, numbers);
-        (expected.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), found)
-    });
-    let (mut expected, found) = (expected.context("on the plain server")?, found?);
+    let on = |servers| move || said_on(servers, name, spec, numbers);
+    let [mut expected, found] = side_by_side(on(plain), on(nodes))?;
     expected.retain(|number, _| found.contains_key(number));
     std::fs::write(out.join(format!("{name}.plain")), text(spec, &expected))?;
     std::fs::write(out.join(format!("{name}.nodes")), text(spec, &found))?;

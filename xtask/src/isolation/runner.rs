@@ -5,11 +5,12 @@
 
 use super::spec::{Spec, Turn};
 use super::waits::{Observer, Process};
+use super::workloads::Schedule;
 use crate::cluster::Cluster;
 use crate::pgsuite::servers::{TESTED, USER, visit};
 use crate::session::Session;
 use crate::wait::until;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
@@ -20,6 +21,9 @@ pub(super) const STUCK: &str = "waits for ever";
 const TIMEOUTS: Duration = Duration::from_secs(4);
 /// Within this time all sessions come to rest; one spec commits a million rows.
 const PATIENCE: Duration = Duration::from_secs(300);
+
+/// The `deadlock_timeout` of random schedules.
+const DEADLOCK: Duration = Duration::from_millis(30);
 
 /// Removes what specs make.
 const SWEEP: &str = r"SET client_min_messages = error; DO $$ DECLARE name text; BEGIN
@@ -84,6 +88,57 @@ impl<'a> Runner<'a> {
         Ok((std::mem::take(&mut self.lines), is_clean && self.spec.teardown.is_some()))
     }
 
+    /// Makes what all random schedules need.
+    pub(super) fn prepared(self, sql: &str) -> Result<Self> {
+        for client in &self.clients {
+            client.session.run(&format!("SET deadlock_timeout = {}", DEADLOCK.as_millis()))?;
+        }
+        self.clients[self.spec.sessions.len()].session.run(sql)?;
+        Ok(self)
+    }
+
+    /// As [`Self::run`], for statements of which nobody knows which ones wait: the later ones of a session are put
+    /// off for as long. In the end all commit.
+    pub(super) fn play(&mut self, schedule: &Schedule) -> Result<(Vec<String>, bool)> {
+        ensure!(self.set_up()?, "{}", self.lines.join("\n"));
+        self.lines.clear();
+        let mut left = schedule.clone();
+        for sql in ["COMMIT", "SELECT FROM pg_advisory_unlock_all() WHERE random() < 0"] {
+            left.extend((0..self.spec.sessions.len()).map(|client| (client, sql.to_owned())));
+        }
+        loop {
+            let is_idle = |client| self.running.iter().all(|one| one.client != client);
+            if let Some(at) = left.iter().position(|(client, _)| is_idle(*client)) {
+                let (client, sql) = left.remove(at);
+                let name = format!("{}: {sql}", self.clients[client].name);
+                self.launch(client, name, &sql, Turn::default());
+            } else if self.running.is_empty() || !self.hear(TIMEOUTS) {
+                break;
+            }
+            self.settle_deadlocks()?;
+            self.write_down();
+            self.write_wait();
+        }
+        self.lines.extend(self.running.iter().map(|one| format!("{} {STUCK}", one.name)));
+        let is_clean = self.running.is_empty() && self.tear_down()?;
+        Ok((std::mem::take(&mut self.lines), is_clean))
+    }
+
+    /// As [`Self::settle`], and who begins to wait has looked for a deadlock: so it is the last one who finds it.
+    fn settle_deadlocks(&mut self) -> Result<()> {
+        loop {
+            self.settle()?;
+            let time = match self.running.iter().filter(|one| one.said.is_none()).count() {
+                0 => return Ok(()),
+                1 => 2 * DEADLOCK,
+                _ => 6 * DEADLOCK,
+            };
+            if !self.hear(time) {
+                return Ok(());
+            }
+        }
+    }
+
     /// Ends the sessions, and removes whatever they have left.
     pub(super) fn sweep(self) -> Result<()> {
         let ours = "FROM pg_stat_activity WHERE application_name LIKE 'isolation/%'";
@@ -145,16 +200,14 @@ impl<'a> Runner<'a> {
             if !self.finish(step.session)? {
                 return Ok(false);
             }
-            self.launch(step.session, step.name.clone(), &step.sql, turn.clone());
+            let session = self.session_for(turn)?;
+            self.launch_in(session, step.session, step.name.clone(), &step.sql, turn.clone());
             self.settle()?;
             // Whether its timeout has come by now, and has freed others, is chance.
             if !turn.timed {
                 self.write_down();
             }
-            if let Some(last) = self.running.last_mut().filter(|last| !last.waits) {
-                last.waits = true;
-                self.lines.push(format!("{} waits", last.name));
-            }
+            self.write_wait();
         }
         while let Some(first) = self.running.first() {
             if !self.finish(first.client)? {
@@ -165,7 +218,27 @@ impl<'a> Runner<'a> {
     }
 
     fn launch(&mut self, client: usize, name: String, sql: &str, turn: Turn) {
-        let session = Arc::clone(&self.clients[client].session);
+        self.launch_in(Arc::clone(&self.clients[client].session), client, name, sql, turn);
+    }
+
+    /// The number of a process means something on its own server only: a step that cancels another one is given there.
+    fn session_for(&self, turn: &Turn) -> Result<Arc<Session>> {
+        let client = |step: usize| &self.clients[self.spec.steps[step].session];
+        let cancels = self.spec.steps[turn.step].sql.contains("pg_cancel_backend");
+        Ok(match turn.after.first().filter(|_| cancels) {
+            Some(other) => Arc::new(open(self.servers, client(*other).process.0, "canceler")?),
+            None => Arc::clone(&client(turn.step).session),
+        })
+    }
+
+    fn launch_in(
+        &mut self,
+        session: Arc<Session>,
+        client: usize,
+        name: String,
+        sql: &str,
+        turn: Turn,
+    ) {
         let (sql, ends) = (sql.to_owned(), self.ends.clone());
         // Nobody listens any more to a step that was given up.
         std::thread::spawn(move || drop(ends.send((client, said(&session, &sql)))));
@@ -218,6 +291,13 @@ impl<'a> Runner<'a> {
         let holds =
             |other: &Running| other.said.is_none() && one.turn.after.contains(&other.turn.step);
         one.said.is_some() && !self.running.iter().any(holds)
+    }
+
+    fn write_wait(&mut self) {
+        if let Some(last) = self.running.last_mut().filter(|last| !last.waits) {
+            last.waits = true;
+            self.lines.push(format!("{} waits", last.name));
+        }
     }
 
     /// The step that was begun last comes first: it has ended the waits of the others.

@@ -145,6 +145,8 @@ pub(crate) unsafe fn refill(view: *const pg_sys::RangeVar, empty: bool) {
     if empty {
         give_new_files(relation);
         validate_indexes(relation);
+        // SAFETY: it is open.
+        crate::rows::refreshed::begin(unsafe { (*relation).rd_id });
     }
     // SAFETY: it is a materialized view, locked exclusively.
     unsafe { SetMatViewPopulatedState(relation, true) };

@@ -15,7 +15,7 @@ use super::contested::Wanted;
 use super::find::{holder, is_passed_over};
 use super::lock_wait::wait_for_row;
 use super::open_table::Open;
-use super::{error, keyless_scan};
+use super::{error, keyless_scan, refreshed};
 use crate::pg::compat;
 
 /// What became of one attempt to change a row.
@@ -36,7 +36,14 @@ pub(super) unsafe fn insert(open: &Open, pending: &mut Pending) {
     unsafe {
         let slot = open.remote;
         complete(open, slot, pg_sys::CmdType::CMD_INSERT);
-        pg_sys::simple_table_tuple_insert(open.rel, slot);
+        let command = pg_sys::GetCurrentCommandId(true);
+        pg_sys::table_tuple_insert(
+            open.rel,
+            slot,
+            command,
+            refreshed::options(open.rel),
+            core::ptr::null_mut(),
+        );
         inserted(open, slot, pending);
     }
 }
@@ -54,7 +61,14 @@ pub(super) unsafe fn insert_batch(
     unsafe {
         let (count, command) = (slots.len() as i32, pg_sys::GetCurrentCommandId(true));
         let no_state = core::ptr::null_mut();
-        pg_sys::table_multi_insert(open.rel, slots.as_mut_ptr(), count, command, 0, no_state);
+        pg_sys::table_multi_insert(
+            open.rel,
+            slots.as_mut_ptr(),
+            count,
+            command,
+            refreshed::options(open.rel),
+            no_state,
+        );
         for slot in slots {
             inserted(open, *slot, pending);
         }
@@ -202,6 +216,7 @@ unsafe fn try_delete(open: &Open, moves: bool, wait: bool, pending: &mut Pending
             pg_sys::table_tuple_delete(rel, tid, cid, none, none, wait, &mut failure, moves);
         let attempt = attempt(result);
         if matches!(attempt, Attempt::Done) {
+            refreshed::end((*rel).rd_id);
             pending.deleted(open);
         }
         attempt

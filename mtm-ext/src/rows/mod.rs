@@ -40,6 +40,7 @@ pub mod planner_policies;
 pub mod query_as_owner;
 pub mod query_as_user;
 mod range_functions;
+pub(crate) mod refreshed;
 pub mod repair_policies;
 mod replica_identity;
 mod row_repair;

@@ -50,6 +50,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     ended: hook::commit::ended,
     locks_rows: hook::row_locks::are_on,
     lock_row: hook::row_locks::lock,
+    lock_row_unless: hook::row_locks::lock_unless,
     search_users: hook::deadlocks::search_users,
     advisory_locks_travel: hook::advisory::travel,
     rows_locked: hook::row_locks::count,

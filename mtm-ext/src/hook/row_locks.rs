@@ -3,7 +3,7 @@
 
 use super::deadlocks::{self, send};
 use crate::locks::proxies;
-use crate::pg::callbacks::{Got, Policy};
+use crate::pg::callbacks::{Got, IsLost, Policy};
 use crate::pg::{lockwait, proc, session, shmem, timeouts};
 use crate::transaction::statement_retry;
 use crate::{guc, report};
@@ -32,7 +32,17 @@ fn most() -> u32 {
 }
 
 /// Locks a row on all nodes. An ERROR if that cannot be, as the server's own.
-pub fn lock(row: Row, (strength, purpose): (Strength, Purpose), policy: Policy) -> Got {
+pub fn lock(row: Row, how: (Strength, Purpose), policy: Policy) -> Got {
+    lock_unless(row, how, policy, &|| false)
+}
+
+/// The same for a row that may cease to be worth a wait.
+pub fn lock_unless(
+    row: Row,
+    (strength, purpose): (Strength, Purpose),
+    policy: Policy,
+    is_lost: IsLost<'_>,
+) -> Got {
     let (me, peers) = (proc::my_procno() as usize, shmem::header().peers_set());
     let wish = shmem::row_locks(|locks| match (policy, strength) {
         _ if locks.count(me) >= most() => Some((Wish::TooMany, false)),
@@ -54,7 +64,7 @@ pub fn lock(row: Row, (strength, purpose): (Strength, Purpose), policy: Policy) 
             send(nodes.intersection(shmem::other_members()), LockMessage::Ask(request));
             let mut wait = Wait::new(request, policy);
             wait.overtake();
-            wait.run(me)
+            wait.run(me, is_lost)
         }
     }
 }
@@ -98,7 +108,7 @@ impl Wait {
         }
     }
 
-    fn run(mut self, me: usize) -> Got {
+    fn run(mut self, me: usize, is_lost: IsLost<'_>) -> Got {
         loop {
             let others = shmem::other_members();
             let (standing, request) =
@@ -116,6 +126,10 @@ impl Wait {
                     return Got::Asked;
                 }
                 Standing::Deadlock => report::deadlock(),
+                Standing::Waits(_, busy) if !busy.is_empty() && is_lost() => {
+                    release(u32::MAX);
+                    return Got::Needless;
+                }
                 Standing::Waits(missing, busy) => {
                     if !busy.is_empty() && self.policy == Policy::Ask {
                         release(u32::MAX);

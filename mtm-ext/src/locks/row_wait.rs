@@ -300,7 +300,7 @@ unsafe fn lock_changed(
     }
 }
 
-/// A MERGE updates or deletes this row: its conditions and the policies say so.
+/// A MERGE or an ON CONFLICT updates or deletes this row: its conditions and the policies say so.
 ///
 /// # Safety
 /// The plan below `state` is watched, and has read the row from this table.

@@ -40,6 +40,8 @@ pub struct Callbacks {
     pub locks_rows: fn() -> bool,
     /// Locks a row on all nodes.
     pub lock_row: fn(Row, (Strength, Purpose), Policy) -> Got,
+    /// The same; while another node has it, the last argument is asked whether to do without.
+    pub lock_row_unless: fn(Row, (Strength, Purpose), Policy, IsLost<'_>) -> Got,
     /// This session has waited long for its proxies: searches for a deadlock.
     pub search_users: fn(),
     /// Whether other nodes are asked for this session's advisory locks.
@@ -129,6 +131,8 @@ pub enum Got {
     Asked,
     /// Another node's transaction has it.
     Busy,
+    /// It is not locked, since the server is not going to take it.
+    Needless,
     /// The transaction has locked so many rows that nobody is asked for more.
     Enough,
 }
@@ -144,3 +148,6 @@ pub struct Waited {
 
 /// For a `DEFERRABLE` reader: waits until it is known whether the snapshot that was just taken can be kept.
 pub type IsSafe<'a> = Option<&'a dyn Fn() -> bool>;
+
+/// Whether the server is not going to take a row, whatever becomes of who has its name.
+pub type IsLost<'a> = &'a dyn Fn() -> bool;

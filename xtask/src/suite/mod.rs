@@ -76,6 +76,7 @@ mod mtmctl;
 mod mtmctl_rights;
 mod names_of_nodes;
 mod namesakes;
+mod needless_waits;
 mod neighbours;
 mod nested_statements;
 mod newer;
@@ -235,6 +236,7 @@ const GROUPS: &[&[Check]] = &[
     row_locks::CHECKS,
     row_waits::CHECKS,
     value_waits::CHECKS,
+    needless_waits::CHECKS,
     exclusions::CHECKS,
     many_rows::CHECKS,
     table_locks::CHECKS,

@@ -421,6 +421,8 @@ fn do_nothing_waits_and_locks_nothing(a: &Arena) -> Result<()> {
         let got = while_waits(a, 2, &two, &insert(id), || Ok(one.run(end).map(drop)?))??;
         ensure!(flat(&got) == expected, "row {id} after {end}: {}", flat(&got));
     }
+    one.run("BEGIN; UPDATE rw_nothing SET v = 2 WHERE id = 1")?;
+    while_waits(a, 2, &two, &insert(1), || Ok(one.run("COMMIT").map(drop)?))??;
     one.run("BEGIN; DELETE FROM rw_nothing WHERE id = 1")?;
     let got = while_waits(a, 2, &two, &insert(1), || Ok(one.run("COMMIT").map(drop)?))??;
     ensure!(flat(&got) == "1", "it met a deleted row");

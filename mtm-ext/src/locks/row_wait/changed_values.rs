@@ -150,6 +150,10 @@ pub(super) unsafe fn lock(
     unsafe {
         let Some(old) = replaced_row(state, info) else { return };
         let relation = (*info).ri_RelationDesc;
+        if new_rows::has_condition(state) {
+            // So far it was only held.
+            super::lock_merged(state, info, old, true);
+        }
         // What foreign keys refer to may have been changed by a trigger, and not by the statement.
         if has_before_triggers(info)
             && !are_same(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new])

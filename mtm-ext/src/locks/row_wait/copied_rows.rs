@@ -9,6 +9,7 @@ use super::hashes::IndexHash;
 use super::new_rows::places;
 use super::{Strength, callbacks, unique_values};
 use crate::locks::shared_rows;
+use crate::pg::callbacks::Policy;
 use crate::pg::parse::{elements, look_up, oids, tag};
 use crate::pg::{memory, next_hook, sys};
 use crate::transaction::statement_hooks;
@@ -219,7 +220,7 @@ unsafe extern "C-unwind" fn lock(
         memory::in_scratch(|| match IndexHash::new(table, index, &*about) {
             Some(hash) => {
                 let entry = Entry { table, index, about: &*about, values, nulls, replaces: None };
-                entry.lock(&hash.of(values, nulls), Strength::NoKeyUpdate, true);
+                entry.lock(&hash.of(values, nulls), Strength::NoKeyUpdate, Policy::Uncontested);
             }
             None => INDEXES.with_borrow_mut(|all| all.retain(|one| *one != (*index).rd_id)),
         });

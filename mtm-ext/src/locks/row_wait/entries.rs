@@ -40,28 +40,28 @@ pub(super) unsafe fn excludes_rows(index: pg_sys::Relation) -> bool {
 }
 
 impl Entry<'_> {
-    /// Locks its names, unless the server is going to refuse it. With `looks` off, the caller has seen to the rows that it
-    /// meets.
+    /// Locks its names, unless the server is going to refuse it. That is looked for with [`Policy::Uncontested`], before a
+    /// wait; with the others the caller has seen to the rows that it meets.
     ///
     /// # Safety
     /// Table and index are open, there is a value for each column of the index, and no page is locked.
-    pub(super) unsafe fn lock(&self, names: &[Row], strength: Strength, mut looks: bool) -> Got {
+    pub(super) unsafe fn lock(&self, names: &[Row], strength: Strength, mut policy: Policy) -> Got {
         let mut all = Got::Row;
         for name in names {
             let lock = |policy| (callbacks().lock_row)(*name, (strength, Purpose::Change), policy);
-            let mut got = lock(if looks { Policy::Uncontested } else { Policy::Wait });
-            if got == Got::Busy {
+            let mut got = lock(policy);
+            if got == Got::Busy && policy == Policy::Uncontested {
                 // SAFETY: the caller's promise.
                 if unsafe { self.stays_taken() } {
-                    return Got::Asked;
+                    return Got::Needless;
                 }
-                (got, looks) = (lock(Policy::Wait), false);
+                (got, policy) = (lock(Policy::Wait), Policy::Wait);
             }
             match got {
                 Got::Row => {}
                 // There is a limit for the spans of one key, and others can still be asked for.
                 Got::Enough if name.span != Span::ALL => break,
-                Got::Enough => return got,
+                Got::Enough | Got::Busy => return got,
                 asked => all = asked,
             }
         }

@@ -17,6 +17,8 @@ use pgrx::pg_sys::{self, OnConflictAction, WCOKind};
 
 /// After so many rows with nothing to ask for, no partition is expected to have an index of its own.
 const MOST_UNASKED: u32 = 128;
+/// Two rows with the same values could make way for each other for ever.
+const MOST_TRIES: usize = 4;
 const MOST_COLUMNS: usize = pg_sys::INDEX_MAX_KEYS as usize;
 
 /// Where a new row comes from.
@@ -208,6 +210,9 @@ pub(super) unsafe fn lock(
         // generated columns out, also for new rows.
         if source == Source::Insert && on_conflict(state) == OnConflictAction::ONCONFLICT_UPDATE {
             changed_values::expect(state, info);
+            if has_condition(state) {
+                check_options::add(state, info, WCOKind::WCO_RLS_UPDATE_CHECK);
+            }
         }
         let known = with_watched(plan, |watched| {
             let is_it = |one: &Target| (one.info, one.source) == (info, source);
@@ -300,6 +305,15 @@ unsafe fn on_conflict(state: *mut pg_sys::ModifyTableState) -> OnConflictAction:
     unsafe { (*(*state).ps.plan.cast::<pg_sys::ModifyTable>()).onConflictAction }
 }
 
+/// Whether its ON CONFLICT may only lock the row that it meets.
+///
+/// # Safety
+/// As [`on_conflict`].
+pub(super) unsafe fn has_condition(state: *mut pg_sys::ModifyTableState) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { !(*(*state).ps.plan.cast::<pg_sys::ModifyTable>()).onConflictWhere.is_null() }
+}
+
 impl Target {
     /// # Safety
     /// The table is open, and `state` is about to store its first row, for which it has opened the indexes.
@@ -319,12 +333,8 @@ impl Target {
                 ONCONFLICT_UPDATE if !sets_no_key(state, info) => {
                     (Strength::Update, Strength::Update)
                 }
-                // Any update may take a row out of such an index.
-                ONCONFLICT_NOTHING if has_computed_index(info) => {
-                    (Strength::NoKeyUpdate, Strength::Share)
-                }
-                // It only has to stay.
-                ONCONFLICT_NOTHING => (Strength::NoKeyUpdate, Strength::KeyShare),
+                // It waits for any update, as the server's look into an index does.
+                ONCONFLICT_NOTHING => (Strength::NoKeyUpdate, Strength::Share),
                 _ => (Strength::NoKeyUpdate, Strength::NoKeyUpdate),
             };
             let named = (*info).ri_onConflictArbiterIndexes;
@@ -337,7 +347,8 @@ impl Target {
                 asked_indexes(state, info, source).into_iter().partition(is_arbiter);
             let key_only = matches!(&arbiters[..], [only] if only.hash.name == 0)
                 && pg_sys::list_length(named) == 1
-                && others.is_empty();
+                && others.is_empty()
+                && !has_condition(state);
             let looks = (action == ONCONFLICT_NOTHING || action == ONCONFLICT_UPDATE && !key_only)
                 && (*info).ri_NumIndices > 0;
             let is_computed =
@@ -375,16 +386,16 @@ impl Target {
             if self.checks_first {
                 pg_sys::ExecConstraints(info, new, estate);
             }
-            let lock_values = |indexes| self.lock_values(indexes, state, new);
+            let lock_others = || self.lock_values(&self.others, state, new, Policy::Uncontested);
             if !self.looks {
-                let got = lock_values(&self.arbiters);
-                return match got {
-                    Got::Enough => got,
-                    _ => lock_values(&self.others),
+                return match self.lock_arbiters(state, new, had) {
+                    Got::Enough => Got::Enough,
+                    _ => lock_others(),
                 };
             }
-            let by_key = self.arbiters.iter().any(|unique| unique.hash.name == 0);
-            let mut has_values = false;
+            // Then the values are the name of the row.
+            let by_key = matches!(&self.arbiters[..], [only] if only.hash.name == 0);
+            let mut last_met = None;
             loop {
                 let mut met =
                     compat::conflicting_row(info, new, estate, (*info).ri_onConflictArbiterIndexes);
@@ -392,28 +403,26 @@ impl Target {
                     let place = pg_sys::Datum::from(&raw mut *place);
                     row_at(plan, (*info).ri_RelationDesc, place)
                 });
+                if last_met.replace(row).is_some_and(|last| last != row) && !by_key {
+                    // It has no use for what it has got, which others may want.
+                    (callbacks().free_rows)(had);
+                }
                 let got = match row {
                     Some(row) => {
-                        if core::mem::take(&mut has_values) && !by_key {
-                            // Whoever has the row may want the values yet. They are its own by now.
-                            (callbacks().free_rows)(had);
-                        }
                         let purpose = match action {
                             OnConflictAction::ONCONFLICT_NOTHING => Purpose::Check,
+                            _ if has_condition(state) => Purpose::Hold,
                             _ => Purpose::Change,
                         };
                         (callbacks().lock_row)(row, (self.met, purpose), Policy::Wait)
                     }
-                    None => {
-                        has_values = true;
-                        lock_values(&self.arbiters)
-                    }
+                    None => self.lock_arbiters(state, new, had),
                 };
                 match got {
                     // Whoever was waited for may have inserted, deleted or changed it.
                     Got::Asked => {}
                     Got::Enough => return got,
-                    _ if met.is_none() => return lock_values(&self.others),
+                    _ if met.is_none() => return lock_others(),
                     _ => {
                         if action == OnConflictAction::ONCONFLICT_NOTHING {
                             // One server locks nothing, either.
@@ -426,6 +435,41 @@ impl Target {
         }
     }
 
+    /// Asks for the values that ON CONFLICT is about, and keeps none of them while it waits for another one: the server has
+    /// inserted nothing until it finds all of them free. The transaction `had` so many locks before.
+    ///
+    /// # Safety
+    /// As [`Self::ask`].
+    unsafe fn lock_arbiters(
+        &self,
+        state: *mut pg_sys::ModifyTableState,
+        new: *mut pg_sys::TupleTableSlot,
+        had: u32,
+    ) -> Got {
+        // SAFETY: the caller's promise.
+        let lock = |some, policy| unsafe { self.lock_values(some, state, new, policy) };
+        let (mut all, mut first, count) = (Got::Row, 0, self.arbiters.len());
+        'tries: for _ in 0..MOST_TRIES {
+            for at in (first..count).chain(0..first) {
+                match lock(
+                    &self.arbiters[at..=at],
+                    if at == first { Policy::Wait } else { Policy::Ask },
+                ) {
+                    Got::Row => {}
+                    Got::Enough => return Got::Enough,
+                    Got::Busy => {
+                        (callbacks().free_rows)(had);
+                        (all, first) = (Got::Asked, at);
+                        continue 'tries;
+                    }
+                    asked => all = asked,
+                }
+            }
+            return all;
+        }
+        lock(&self.arbiters, Policy::Wait)
+    }
+
     /// Asks for those values of the new row that the old one has not.
     ///
     /// # Safety
@@ -435,6 +479,7 @@ impl Target {
         indexes: &[Unique],
         state: *mut pg_sys::ModifyTableState,
         new: *mut pg_sys::TupleTableSlot,
+        policy: Policy,
     ) -> Got {
         let (mut all, old) = (Got::Row, self.source.old());
         for index in indexes {
@@ -447,10 +492,10 @@ impl Target {
                 continue;
             }
             // SAFETY: the caller's promise.
-            match unsafe { self.lock_entry(index, (*state).ps.state, new) } {
+            match unsafe { self.lock_entry(index, (*state).ps.state, new, policy) } {
                 Got::Row => {}
-                Got::Enough => return Got::Enough,
-                asked => all = asked,
+                Got::Asked => all = Got::Asked,
+                last => return last,
             }
         }
         all
@@ -463,6 +508,7 @@ impl Target {
         unique: &Unique,
         estate: *mut pg_sys::EState,
         new: *mut pg_sys::TupleTableSlot,
+        policy: Policy,
     ) -> Got {
         // SAFETY: the caller's promise; the index has this place, and the old row's slot knows that row's.
         unsafe {
@@ -483,9 +529,7 @@ impl Target {
                 nulls: &nulls,
                 replaces: old.map(|old| (*old).tts_tid),
             };
-            // What an index of ON CONFLICT meets has been looked for.
-            let is_arbiter = self.arbiters.iter().any(|arbiter| arbiter.at == unique.at);
-            entry.lock(&names, self.new, !is_arbiter)
+            entry.lock(&names, self.new, policy)
         }
     }
 
@@ -549,19 +593,6 @@ unsafe fn asked_indexes(
         let mut all: Vec<_> = (0..(*info).ri_NumIndices as usize).filter_map(unique).collect();
         all.sort_unstable_by_key(|unique| unique.hash.name);
         all
-    }
-}
-
-/// Whether a table has an exclusion constraint, or a unique index with a predicate or an expression.
-///
-/// # Safety
-/// Its indexes are open.
-unsafe fn has_computed_index(info: *mut pg_sys::ResultRelInfo) -> bool {
-    // SAFETY: the caller's promise; there are so many.
-    unsafe {
-        (0..(*info).ri_NumIndices as usize)
-            .filter_map(|at| (*(*info).ri_IndexRelationInfo.add(at)).as_ref())
-            .any(|index| index.ii_Unique && is_computed(index) || !index.ii_ExclusionOps.is_null())
     }
 }
 

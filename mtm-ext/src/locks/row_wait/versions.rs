@@ -23,6 +23,8 @@ struct Version {
     place: ItemPointerData,
     /// The transaction that has made it, if that is another one and has not ended.
     maker: Option<TransactionId>,
+    /// The same of the one that is deleting it.
+    deleter: Option<TransactionId>,
 }
 
 /// Who has a version on this node.
@@ -79,8 +81,9 @@ impl Reader {
             }
             let name = self.table.name(self.slot);
             pg_sys::ExecClearTuple(self.slot);
-            let maker = Some((*snapshot).xmin).filter(|xid| *xid != pg_sys::InvalidTransactionId);
-            Some(Version { name: name?, place, maker })
+            let [maker, deleter] = [(*snapshot).xmin, (*snapshot).xmax]
+                .map(|xid| Some(xid).filter(|xid| *xid != pg_sys::InvalidTransactionId));
+            Some(Version { name: name?, place, maker, deleter })
         }
     }
 
@@ -88,14 +91,61 @@ impl Reader {
     ///
     /// # Safety
     /// As [`Self::name`].
-    unsafe fn newest(&self, mut place: ItemPointerData) -> Option<Version> {
+    unsafe fn newest(&self, place: ItemPointerData) -> Option<Version> {
+        let mut dirty = xact::dirty_snapshot();
+        // SAFETY: the caller's promise.
+        unsafe {
+            let mut last = self.latest(place);
+            loop {
+                let found = self.read(last, &raw mut dirty);
+                if found.is_some_and(|found| found.deleter.is_none()) {
+                    return found;
+                }
+                // It may only have been replaced, or rolled back, since it was the latest.
+                let before = core::mem::replace(&mut last, self.latest(place));
+                if are_equal(before, last) {
+                    return found;
+                }
+            }
+        }
+    }
+
+    /// Where that is; the place itself if the row is deleted.
+    ///
+    /// # Safety
+    /// As [`Self::name`].
+    unsafe fn latest(&self, mut place: ItemPointerData) -> ItemPointerData {
         let mut dirty = xact::dirty_snapshot();
         // SAFETY: the caller's promise; the scan ends here.
         unsafe {
             let scan = pg_sys::table_beginscan_tid(self.relation, &raw mut dirty);
             pg_sys::table_tuple_get_latest_tid(scan, &raw mut place);
             pg_sys::table_endscan(scan);
-            self.read(place, &raw mut dirty)
+        }
+        place
+    }
+
+    /// Whether the server is going to pass this row by, or to refuse it: it is deleted, or has changed since the
+    /// transaction's snapshot. No function of a type is called.
+    ///
+    /// # Safety
+    /// As [`Self::name`].
+    unsafe fn is_lost(&self, mut place: ItemPointerData, strength: Strength) -> bool {
+        let mut dirty = xact::dirty_snapshot();
+        // SAFETY: the caller's promise. The slot is emptied, so that it keeps no page.
+        unsafe {
+            let is_there = pg_sys::table_tuple_fetch_row_version(
+                self.relation,
+                &raw mut place,
+                &raw mut dirty,
+                self.slot,
+            );
+            pg_sys::ExecClearTuple(self.slot);
+            let has_one_snapshot =
+                pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ.cast_signed();
+            !is_there
+                && (has_one_snapshot && strength > Strength::KeyShare
+                    || are_equal(self.latest(place), place))
         }
     }
 
@@ -116,14 +166,26 @@ impl Reader {
         // SAFETY: the caller's promise.
         let may_wait = takes_turns && unsafe { self.is_touched_by_others(place) };
         let mut had = may_wait.then(callbacks().rows_locked);
-        let mut got = (callbacks().lock_row)(name, how, policy);
+        // SAFETY: the caller's promise.
+        let is_lost = || unsafe { self.is_lost(place, how.0) };
+        let ask = |name| (callbacks().lock_row_unless)(name, how, policy, &is_lost);
+        let mut got = ask(name);
         if got != Got::Asked && !may_wait {
             return got;
         }
         // SAFETY: the caller's promise.
         let look = || unsafe { self.newest(place) };
-        while let Some(newest) = look().filter(|_| matches!(got, Got::Row | Got::Asked)) {
+        let mut free = || {
+            let before = || (callbacks().rows_locked)().saturating_sub(1);
+            (callbacks().free_rows)(*had.get_or_insert_with(before));
+        };
+        while matches!(got, Got::Row | Got::Asked) {
             proc::check_interrupts();
+            let Some(newest) = look().filter(|_| !is_lost()) else {
+                // Somebody may want its key for a new row.
+                free();
+                return Got::Needless;
+            };
             let is_renamed = newest.name != name;
             let holder = match newest.maker {
                 // Its name may never count. The server is going to wait for it, or to say that it would have to.
@@ -133,6 +195,7 @@ impl Reader {
                     Some(maker)
                 }
                 Some(_) if !is_keyless => break,
+                None if newest.deleter.is_some() && policy != Policy::Ask => newest.deleter,
                 _ if is_renamed => None,
                 _ if !takes_turns => break,
                 // SAFETY: the same.
@@ -143,12 +206,11 @@ impl Reader {
                 },
             };
             // Values come back, and who kept the old name could wait in a circle with somebody who wants it.
-            let before = || (callbacks().rows_locked)().saturating_sub(1);
-            (callbacks().free_rows)(*had.get_or_insert_with(before));
+            free();
             holder.into_iter().for_each(lockwait::wait_for_transaction);
             let Some(newest) = look() else { break };
             name = newest.name;
-            got = (callbacks().lock_row)(name, how, policy);
+            got = ask(name);
         }
         got
     }
@@ -227,4 +289,9 @@ impl Reader {
             }
         }
     }
+}
+
+fn are_equal(mut one: ItemPointerData, mut other: ItemPointerData) -> bool {
+    // SAFETY: compares two variables of ours.
+    unsafe { pg_sys::ItemPointerEquals(&raw mut one, &raw mut other) }
 }

@@ -1,0 +1,109 @@
+//! Nobody waits for what one server would not have locked: that makes deadlocks which applications do not know. Each
+//! check passes there, too (`--plain`).
+
+use super::arena::Arena;
+use super::checks;
+use super::row_waits::{table, while_waits};
+use crate::session::Session;
+use anyhow::{Result, ensure};
+
+checks!("needless_waits":
+    a_deleted_row_leaves_its_key_free,
+    an_old_snapshot_is_refused_at_once,
+    a_duplicate_asks_for_no_more_values,
+    do_nothing_keeps_no_value_while_it_waits,
+    an_upsert_frees_a_row_that_it_does_not_meet,
+    an_upsert_that_changes_nothing_only_locks,
+);
+
+/// A session on node 1 that may not wait, and one in a transaction on node 2.
+fn sessions(a: &Arena) -> Result<(Session, Session)> {
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run("SET lock_timeout = '500ms'")?;
+    two.run("BEGIN")?;
+    Ok((one, two))
+}
+
+fn fails(session: &Session, sql: &str, state: &str) -> Result<()> {
+    let outcome = session.run(sql);
+    ensure!(outcome.as_ref().is_err_and(|error| error.state == state), "{sql}: {outcome:?}");
+    Ok(())
+}
+
+fn a_deleted_row_leaves_its_key_free(a: &Arena) -> Result<()> {
+    table(a, "nw_gone")?;
+    for sql in [
+        "DELETE FROM nw_gone WHERE id = 1",
+        "UPDATE nw_gone SET v = 1 WHERE id = 1",
+        "SELECT FROM nw_gone WHERE id = 1 FOR SHARE",
+    ] {
+        let (one, two) = sessions(a)?;
+        one.run("BEGIN; DELETE FROM nw_gone WHERE id = 1")?;
+        while_waits(a, 2, &two, sql, || Ok(one.run("COMMIT").map(drop)?))??;
+        one.run("INSERT INTO nw_gone VALUES (1, 0)")?;
+        two.run("COMMIT")?;
+    }
+    Ok(())
+}
+
+fn an_old_snapshot_is_refused_at_once(a: &Arena) -> Result<()> {
+    table(a, "nw_old")?;
+    for how in ["", "NOWAIT", "SKIP LOCKED"] {
+        let (one, two) = sessions(a)?;
+        one.run("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE nw_old")?;
+        two.run("UPDATE nw_old SET v = 1; COMMIT; BEGIN; UPDATE nw_old SET v = 2")?;
+        // Waits until the first of the two has arrived.
+        a.run(1, "TABLE nw_old")?;
+        fails(&one, &format!("TABLE nw_old FOR UPDATE {how}"), "40001")?;
+    }
+    Ok(())
+}
+
+fn a_duplicate_asks_for_no_more_values(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE nw_twice(id int PRIMARY KEY, u int UNIQUE); INSERT INTO nw_twice VALUES (1, 1)")?;
+    let (one, two) = sessions(a)?;
+    two.run("INSERT INTO nw_twice VALUES (2, 2)")?;
+    fails(&one, "INSERT INTO nw_twice VALUES (1, 2)", "23505")
+}
+
+fn do_nothing_keeps_no_value_while_it_waits(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE nw_both(id int PRIMARY KEY, u int UNIQUE)")?;
+    let (one, two) = sessions(a)?;
+    one.run("BEGIN; INSERT INTO nw_both VALUES (1, 1)")?;
+    let meanwhile = || {
+        // The other one may get the key first, for a moment.
+        let outcome = one.run("SET lock_timeout = 0; INSERT INTO nw_both VALUES (2, 2)");
+        Ok(one.run("COMMIT").and(outcome).map(drop)?)
+    };
+    while_waits(
+        a,
+        2,
+        &two,
+        "INSERT INTO nw_both VALUES (2, 1) ON CONFLICT DO NOTHING",
+        meanwhile,
+    )??;
+    two.run("COMMIT")?;
+    a.expect("TABLE nw_both ORDER BY 1", "1,1;2,2")
+}
+
+fn an_upsert_frees_a_row_that_it_does_not_meet(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE nw_met(id int PRIMARY KEY, u int UNIQUE, v int); INSERT INTO nw_met VALUES (1, 1)")?;
+    let (one, two) = sessions(a)?;
+    one.run("BEGIN; UPDATE nw_met SET u = 2")?;
+    let upsert = "INSERT INTO nw_met VALUES (2, 1) ON CONFLICT (u) DO UPDATE SET v = 1";
+    while_waits(a, 2, &two, upsert, || Ok(one.run("COMMIT").map(drop)?))??;
+    one.run("DELETE FROM nw_met")?;
+    two.run("COMMIT")?;
+    a.expect("TABLE nw_met", "2,1,~")
+}
+
+fn an_upsert_that_changes_nothing_only_locks(a: &Arena) -> Result<()> {
+    table(a, "nw_same")?;
+    let (one, two) = sessions(a)?;
+    let insert = "INSERT INTO nw_same VALUES (1, 0) ON CONFLICT (id) DO";
+    two.run(&format!("{insert} UPDATE SET v = 1 WHERE nw_same.v <> 0"))?;
+    one.run(&format!("{insert} NOTHING"))?;
+    fails(&one, "TABLE nw_same FOR SHARE NOWAIT", "55P03")?;
+    two.run(&format!("{insert} UPDATE SET v = 1 WHERE nw_same.v = 0"))?;
+    fails(&one, &format!("{insert} NOTHING"), "55P03")
+}

@@ -259,9 +259,12 @@ pub(crate) fn transaction_ended() {
     if LOCKS.replace(false) {
         STATEMENTS.take();
         HELD.take();
-        TENTATIVE.set(false);
         shmem::row_locks(|locks| locks.end_locking(me()));
         send(&Order::Release(0));
+        if TENTATIVE.replace(false) {
+            // Its proxies may still wait for the next locker, whose server would take that for a deadlock.
+            await_release();
+        }
         LINKS.with_borrow_mut(Links::rest);
         RELEASES.set(true);
     }

@@ -9,7 +9,7 @@ use pgrx::pg_sys::{self, NodeTag, ObjectType, Oid};
 /// The objects of such a statement.
 ///
 /// # Safety
-/// `stmt` is a utility statement that has just run.
+/// `stmt` is a utility statement that has just run; a GRANT, COMMENT or SECURITY LABEL on objects may be about to.
 pub(super) unsafe fn objects(stmt: *const pg_sys::Node) -> Vec<(Oid, Oid)> {
     // SAFETY: each arm reads the node as what its tag says; the parser made the object for its kind.
     unsafe {
@@ -147,7 +147,7 @@ pub(super) unsafe fn made_local(stmt: *const pg_sys::Node) -> Option<Oid> {
 }
 
 /// # Safety
-/// `stmt` is a GRANT or REVOKE that has just run.
+/// `stmt` is a GRANT or REVOKE.
 unsafe fn granted(stmt: *const pg_sys::GrantStmt) -> Vec<(Oid, Oid)> {
     // SAFETY: the caller's promise; the parser made the objects for their kind.
     unsafe {

@@ -155,10 +155,7 @@ unsafe extern "C-unwind" fn before(
         return Begun { course: Course::Done, ..nothing };
     }
     // SAFETY: the server's argument.
-    unsafe {
-        classify::refuse_if_read_only((*pstmt).utilityStmt);
-        lock_holders::lock_shared((*pstmt).utilityStmt);
-    }
+    unsafe { classify::refuse_if_read_only((*pstmt).utilityStmt) };
     let applying = applying::running();
     let origin = !applying && session::replicates();
     // SAFETY: reads a variable of the session.
@@ -167,6 +164,15 @@ unsafe extern "C-unwind" fn before(
     let imported = unsafe { import_foreign_schema::is_imported((*pstmt).utilityStmt, context) };
     let part = context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND;
     let derived = in_script || part && !imported;
+    if origin && !derived {
+        // SAFETY: the server's argument.
+        attempt(|| unsafe {
+            lock_holders::await_changes_elsewhere((*pstmt).utilityStmt);
+            Running::default()
+        });
+    }
+    // SAFETY: the server's argument.
+    unsafe { lock_holders::lock_shared((*pstmt).utilityStmt) };
     if !origin && !applying {
         // SAFETY: the server's arguments.
         let number = unsafe { watch_unsent(pstmt, query, derived, imported) };
@@ -186,7 +192,7 @@ unsafe extern "C-unwind" fn before(
         // What is wrong with the statement the server says in a moment.
         // SAFETY: the server's argument.
         attempt(|| unsafe {
-            lock_holders::await_users_elsewhere((*pstmt).utilityStmt);
+            lock_holders::await_users_elsewhere((*pstmt).utilityStmt, top_level);
             Running::default()
         });
         // SAFETY: the server's argument.

@@ -63,8 +63,6 @@ unsafe extern "C-unwind" {
         parents: *mut *mut pg_sys::List,
     ) -> *mut pg_sys::List;
 
-    /// `catalog/partition.h`: the nearest first.
-    pub fn get_partition_ancestors(partition: pg_sys::Oid) -> *mut pg_sys::List;
     /// `catalog/partition.h`: 0 if there is none.
     pub fn get_default_partition_oid(parent: pg_sys::Oid) -> pg_sys::Oid;
 

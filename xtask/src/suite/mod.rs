@@ -85,6 +85,7 @@ mod no_more_rights;
 mod node_slots;
 mod notify;
 mod numbers;
+mod object_waits;
 mod objects;
 mod older_state;
 mod on_the_side;
@@ -240,6 +241,7 @@ const GROUPS: &[&[Check]] = &[
     exclusions::CHECKS,
     many_rows::CHECKS,
     table_locks::CHECKS,
+    object_waits::CHECKS,
     advisory::CHECKS,
     fresh_reads::CHECKS,
     causes::CHECKS,

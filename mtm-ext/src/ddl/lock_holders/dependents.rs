@@ -9,21 +9,50 @@ use std::ffi::CString;
 /// An object, as catalogs name it: its catalog, and its number there.
 pub(super) type Object = (Oid, Oid);
 
-/// The tables that a DROP of object `$2` of catalog `$1` is about, all or (`$3`) only those that it would
-/// take with it without CASCADE. Of a table that loses a column only, nothing else is.
-pub(super) const DROPPED_WITH: &str = "WITH RECURSIVE gone(class, object, is_whole) AS ( \
-       SELECT $1, $2, true \
-       UNION SELECT classid, objid, objsubid = 0 FROM gone JOIN pg_depend ON refclassid = class AND refobjid = object \
-        WHERE is_whole AND (deptype <> 'n' OR $3 = '') ) \
+pub(super) const fn relation(table: Oid) -> Object {
+    (pg_sys::RelationRelationId, table)
+}
+
+/// The tables that lose something with the objects of a first query, and with what depends on these in such ways. Of a
+/// table that loses a column only, nothing else goes. A view goes with its rule.
+macro_rules! losing {
+    ($first:literal, $ways:literal) => {
+        concat!("WITH RECURSIVE gone(class, object, is_whole) AS (", $first, " UNION SELECT next.* FROM gone, LATERAL ( \
+       SELECT classid, objid, objsubid = 0 FROM pg_depend WHERE refclassid = class AND refobjid = object AND (", $ways, ") \
+       UNION ALL SELECT 'pg_class'::regclass::oid, ev_class, true FROM pg_rewrite \
+        WHERE oid = object AND class = 'pg_rewrite'::regclass AND rulename = '_RETURN' \
+       ) next WHERE is_whole) \
      SELECT DISTINCT found FROM gone, LATERAL ( \
        SELECT object AS found WHERE class = 'pg_class'::regclass \
        UNION ALL SELECT indrelid FROM pg_index WHERE indexrelid = object AND class = 'pg_class'::regclass \
-       UNION ALL SELECT unnest(ARRAY[conrelid, confrelid]) FROM pg_constraint WHERE oid = object AND class = 'pg_constraint'::regclass \
+       UNION ALL SELECT conrelid FROM pg_constraint WHERE oid = object AND class = 'pg_constraint'::regclass \
        UNION ALL SELECT tgrelid FROM pg_trigger WHERE oid = object AND class = 'pg_trigger'::regclass \
        UNION ALL SELECT adrelid FROM pg_attrdef WHERE oid = object AND class = 'pg_attrdef'::regclass \
        UNION ALL SELECT ev_class FROM pg_rewrite WHERE oid = object AND class = 'pg_rewrite'::regclass \
        UNION ALL SELECT polrelid FROM pg_policy WHERE oid = object AND class = 'pg_policy'::regclass \
-     ) tables WHERE found <> 0";
+     ) tables WHERE found <> 0")
+    };
+}
+
+/// The tables that a DROP of object `$2` of catalog `$1` is about, all or (`$3`) only those that it would
+/// take with it without CASCADE.
+pub(super) const DROPPED_WITH: &str = losing!("SELECT $1, $2, true", "deptype <> 'n' OR $3 = ''");
+
+/// The same for column `$3` of table `$2`, with CASCADE.
+pub(super) const DROPPED_WITH_COLUMN: &str = losing!(
+    "SELECT classid, objid, objsubid = 0 FROM pg_depend JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid \
+      WHERE refclassid = $1 AND refobjid = $2 AND attname = $3",
+    "true"
+);
+
+/// The sequences that belong to table `$2`, or to its column `$3`.
+pub(super) const SEQUENCES: &str = "SELECT seqrelid FROM pg_depend JOIN pg_sequence ON seqrelid = objid \
+     JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid \
+     WHERE classid = $1 AND refclassid = $1 AND refobjid = $2 AND $3 IN ('', attname)";
+
+/// The table of statistics object `$2`.
+pub(super) const ANALYZED: &str = "SELECT stxrelid FROM pg_statistic_ext \
+     WHERE $1 = 'pg_statistic_ext'::regclass AND oid = $2 AND $3 = ''";
 
 /// The tables in schema `$2`, if it is this user's.
 pub(super) const IN_SCHEMA: &str = "SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \

@@ -45,15 +45,15 @@ fn lock_existence((class, object): Object) {
 
 /// What one version of an object's row says.
 #[derive(Default)]
-struct Version {
+pub(super) struct Version {
     /// With the schema.
-    name: (Option<Oid>, Option<Vec<u8>>),
-    owner: Option<Oid>,
+    pub(super) name: (Option<Oid>, Option<Vec<u8>>),
+    pub(super) owner: Option<Oid>,
     is_ours: bool,
 }
 
 /// `None` if the snapshot does not show the object.
-fn version((class, oid): Object, snapshot: pg_sys::Snapshot) -> Option<Version> {
+pub(super) fn version((class, oid): Object, snapshot: pg_sys::Snapshot) -> Option<Version> {
     // SAFETY: look-ups in a constant table of the server, of a class that is in it. The column of the name has a C string.
     unsafe {
         if !pg_sys::is_objectclass_supported(class) {

@@ -135,13 +135,17 @@ fn is_held(table: &Table) -> bool {
 /// Waits for the lockers of other nodes that are in the way.
 fn exclude_lockers(places: &[(Place, bool)], policy: Policy) {
     for (place, _) in places.iter().filter(|(_, may_lock)| *may_lock) {
-        // No row has this name: those of rows are hashes of their keys in a table without it.
-        let name = row_wait::hash_name(&[&place.schema[..], b"\0"].concat(), &place.name);
-        let how = (strength(place.mode), Purpose::Hold);
-        if (callbacks().lock_row)(Row::whole(name), how, policy) == Got::Busy {
+        if stand_in_line(place, strength(place.mode), policy) == Got::Busy {
             refuse(place);
         }
     }
+}
+
+/// Asks for the row that stands for a table.
+pub(super) fn stand_in_line(place: &Place, strength: Strength, policy: Policy) -> Got {
+    // No row has this name: those of rows are hashes of their keys in a table without it.
+    let name = row_wait::hash_name(&[&place.schema[..], b"\0"].concat(), &place.name);
+    (callbacks().lock_row)(Row::whole(name), (strength, Purpose::Hold), policy)
 }
 
 /// How tables are locked, in the words for rows: which locks exclude each other is the same.

@@ -4,6 +4,7 @@
 //! and hold nothing (specs/adr/0311): whoever comes to the table after the wait meets the change at COMMIT, where the rules
 //! for conflicts decide. Then the statement takes its locks here, as on one server.
 
+mod definitions;
 mod dependents;
 mod described;
 mod links;
@@ -15,6 +16,7 @@ mod orders;
 mod proxy;
 pub(super) mod renamed;
 mod sessions;
+mod signatures;
 mod table_names;
 mod tables;
 mod uncompared;
@@ -53,24 +55,45 @@ thread_local! {
     static SESSIONS: RefCell<Sessions> = RefCell::default();
 }
 
+/// Waits for transactions of other nodes that have created or changed what a statement of this session's user does.
+///
+/// # Safety
+/// `stmt` is a utility statement that is about to run.
+pub(super) unsafe fn await_changes_elsewhere(stmt: *const pg_sys::Node) {
+    // SAFETY: the caller's promise, and a variable of this process.
+    unsafe {
+        if pg_sys::XactReadOnly || !(callbacks().locks_rows)() || shmem::other_members().is_empty()
+        {
+            return;
+        }
+        if tag(stmt) == NodeTag::T_GrantStmt {
+            return definitions::lock_privileges(stmt);
+        }
+        definitions::lock(stmt);
+        if !new_names::follows_table(stmt) && new_names::lock(stmt) {
+            // There may be something to replace by now.
+            definitions::lock(stmt);
+        }
+    }
+}
+
 /// Waits for transactions of other nodes that are in the way of a statement of this session's user.
 ///
 /// # Safety
 /// `stmt` is a utility statement that is about to run.
-pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
+pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_level: bool) {
     if !session::writes(Protocol::SECOND) || shmem::other_members().is_empty() {
         return;
     }
+    // SAFETY: the state of this process' transaction.
+    let is_alone = is_top_level && !unsafe { pg_sys::IsTransactionBlock() };
     // SAFETY: the caller's promise.
-    let tables = unsafe {
-        new_names::lock(stmt);
-        tables::Tables::of(stmt)
-    };
+    let tables = unsafe { tables::Tables::of(stmt, is_alone) };
     // SAFETY: read as what its tag says.
     let lock =
         unsafe { (tag(stmt) == NodeTag::T_LockStmt).then(|| &*stmt.cast::<pg_sys::LockStmt>()) };
-    // SAFETY: a variable of this process. The server refuses the statement at once.
-    if lock.is_none() && unsafe { pg_sys::XactReadOnly } {
+    // SAFETY: a variable of this process. The server refuses these statements at once.
+    if lock.map_or(unsafe { pg_sys::XactReadOnly }, |_| is_alone) {
         return;
     }
     let nowait = lock.is_some_and(|lock| lock.nowait);
@@ -83,7 +106,14 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node) {
     }
     // What is done CONCURRENTLY takes its locks on each node itself.
     if locker::is_on() && !tables.are_beside_writers {
-        return locker::lock(tables.all, if nowait { Policy::Ask } else { Policy::Wait });
+        locker::lock(tables.all, if nowait { Policy::Ask } else { Policy::Wait });
+        // SAFETY: the caller's promise.
+        unsafe {
+            if new_names::follows_table(stmt) {
+                new_names::lock(stmt);
+            }
+        }
+        return;
     }
     // Writers of other nodes wait for this transaction already where it has such a lock.
     let places: Vec<Place> = tables

@@ -1,48 +1,112 @@
 //! Who creates what another node's open transaction has created waits for its end, as on one server: instances of an
 //! application that start together know 23505, or say `IF NOT EXISTS`. The name is asked for as a row is (specs/adr/0305).
 
+use super::signatures::{self, Signature};
 use crate::locks::row_wait::hash_name;
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::compat;
-use crate::pg::parse::{bytes, c_text, tag};
+use crate::pg::parse::{bytes, c_text, look_up, tag};
 use mtm_node::lock_manager::{Purpose, Row, Strength};
 use mtm_node::reach::Reach;
 use pgrx::pg_sys::{self, NodeTag, Oid};
-
-/// A transaction that has so many rows and names asks for no more names: the rest of its room is for rows.
-const MOST: u32 = 64;
 
 /// What a statement creates.
 enum Name {
     Schema(Vec<u8>),
     Extension(Vec<u8>),
+    Role(Vec<u8>),
+    Function(Signature),
     /// A relation or a type, in a schema.
     Within(Oid, Vec<u8>),
 }
 
+/// Returns whether the name is taken.
+///
 /// # Safety
 /// `stmt` is a utility statement that is about to run.
-pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
-    if !(callbacks().locks_rows)() {
-        return;
+pub(super) unsafe fn lock(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise.
+    let Some(name) = (unsafe { Name::of(stmt) }) else { return false };
+    if let Name::Within(schema, _) | Name::Function(Signature { schema, .. }) = name {
+        // SAFETY: look-ups of a schema that was found a moment ago.
+        if unsafe {
+            pg_sys::isAnyTempNamespace(schema)
+                || !compat::may_create_in_schema(schema, pg_sys::GetUserId())
+        } {
+            return false;
+        }
+        // SAFETY: the caller's promise. For these the server locks the table only.
+        if !matches!(unsafe { tag(stmt) }, NodeTag::T_IndexStmt | NodeTag::T_RenameStmt) {
+            super::definitions::keep_schema(schema);
+        }
+    }
+    if name.is_taken() {
+        return true;
     }
     let had = (callbacks().rows_locked)();
-    // SAFETY: the caller's promise.
-    let Some(name) = (unsafe { Name::of(stmt) }) else { return };
-    if had >= MOST || name.is_taken() {
-        return;
+    let is_late = ask(name.key(), Strength::Update) == Got::Asked && name.is_taken();
+    if is_late {
+        (callbacks().free_rows)(had);
     }
-    // No table has an empty name. So a node that alone creates things asks nobody.
-    let row = Row::new(hash_name(b"", b""), name.key());
-    if (callbacks().lock_row)(row, (Strength::Update, Purpose::Change), Policy::Wait) != Got::Asked
-    {
-        return;
+    is_late
+}
+
+/// Whether the server locks a table before it takes the statement's name: that of an index, a parent, or what is renamed.
+///
+/// # Safety
+/// As [`lock`].
+pub(super) unsafe fn follows_table(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: read as what its tag says.
+    unsafe {
+        match tag(stmt) {
+            NodeTag::T_CreateStmt => !(*stmt.cast::<pg_sys::CreateStmt>()).inhRelations.is_null(),
+            other => matches!(other, NodeTag::T_IndexStmt | NodeTag::T_RenameStmt),
+        }
     }
-    // Who had the name may be committed on its node only, and would appear here in the middle of the statement.
+}
+
+/// Asks for a name, or for a definition. Half of a transaction's room stays for its rows.
+pub(super) fn ask(key: u64, strength: Strength) -> Got {
+    if !(callbacks().locks_rows)() || !(callbacks().takes_values)() {
+        return Got::Enough;
+    }
+    // No table has an empty name. So a node that alone changes the schema asks nobody.
+    let row = Row::new(hash_name(b"", b""), key);
+    let got = (callbacks().lock_row)(row, (strength, Purpose::Change), Policy::Wait);
+    if got == Got::Asked {
+        await_schema_changes();
+    }
+    got
+}
+
+/// Who was waited for may be committed on its node only, and would appear here in the middle of the statement.
+pub(super) fn await_schema_changes() {
     let schema_changes = Reach::of_tables(Reach::table(pg_sys::RelationRelationId.to_u32()));
     (callbacks().await_promised)(schema_changes, &mut || (), None);
-    if name.is_taken() {
-        (callbacks().free_rows)(had);
+    // SAFETY: inside a transaction.
+    unsafe { pg_sys::AcceptInvalidationMessages() };
+}
+
+/// Then a view may be temporary without saying so.
+fn has_temporary_schema() -> bool {
+    let (mut schema, mut toast) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
+    // SAFETY: pointers to our variables.
+    unsafe { pg_sys::GetTempNamespaceState(&raw mut schema, &raw mut toast) };
+    schema != pg_sys::InvalidOid
+}
+
+/// A name in the schema of a relation.
+///
+/// # Safety
+/// Each is null, or of the parser.
+unsafe fn beside(
+    relation: *const pg_sys::RangeVar,
+    name: *const core::ffi::c_char,
+) -> Option<(Oid, Vec<u8>)> {
+    // SAFETY: the caller's promise; look-ups that give 0 for what is missing.
+    unsafe {
+        let schema = pg_sys::get_rel_namespace(look_up(relation.as_ref()?));
+        (schema != pg_sys::InvalidOid && !name.is_null()).then(|| (schema, bytes(name)))
     }
 }
 
@@ -71,6 +135,24 @@ impl Name {
                         (*stmt.cast::<pg_sys::CreateExtensionStmt>()).extname,
                     )));
                 }
+                NodeTag::T_CreateRoleStmt => {
+                    return Some(Self::Role(bytes((*stmt.cast::<pg_sys::CreateRoleStmt>()).role)));
+                }
+                NodeTag::T_CreateFunctionStmt => {
+                    return Signature::of(&*stmt.cast()).map(Self::Function);
+                }
+                NodeTag::T_IndexStmt => {
+                    let index = &*stmt.cast::<pg_sys::IndexStmt>();
+                    beside(index.relation, index.idxname)
+                }
+                NodeTag::T_RenameStmt => match &*stmt.cast::<pg_sys::RenameStmt>() {
+                    // Columns, constraints and their like have their old name there.
+                    rename if rename.subname.is_null() => beside(rename.relation, rename.newname),
+                    _ => None,
+                },
+                NodeTag::T_ViewStmt if !has_temporary_schema() => {
+                    relation((*stmt.cast::<pg_sys::ViewStmt>()).view)
+                }
                 NodeTag::T_CreateStmt => relation((*stmt.cast::<pg_sys::CreateStmt>()).relation),
                 NodeTag::T_CreateTableAsStmt => {
                     relation((*(*stmt.cast::<pg_sys::CreateTableAsStmt>()).into).rel)
@@ -92,8 +174,7 @@ impl Name {
                 }
                 _ => None,
             }?;
-            let may = compat::may_create_in_schema(schema, pg_sys::GetUserId());
-            (may && !pg_sys::isAnyTempNamespace(schema)).then_some(Self::Within(schema, name))
+            Some(Self::Within(schema, name))
         }
     }
 
@@ -110,6 +191,10 @@ impl Name {
                 Self::Extension(name) => {
                     pg_sys::get_extension_oid(c_text(name).as_ptr(), true) != pg_sys::InvalidOid
                 }
+                Self::Role(name) => {
+                    pg_sys::get_role_oid(c_text(name).as_ptr(), true) != pg_sys::InvalidOid
+                }
+                Self::Function(signature) => signature.find() != pg_sys::InvalidOid,
                 Self::Within(schema, name) => {
                     let (name, none) = (c_text(name), pg_sys::Datum::from(0));
                     pg_sys::get_relname_relid(name.as_ptr(), *schema) != pg_sys::InvalidOid
@@ -126,14 +211,17 @@ impl Name {
     }
 
     fn key(&self) -> u64 {
+        // SAFETY: a look-up inside a transaction; null or a copy.
+        let name_of = |schema: &Oid| unsafe { bytes(pg_sys::get_namespace_name(*schema)) };
         match self {
             Self::Schema(name) => hash_name(name, b""),
             Self::Extension(name) => hash_name(b"", name),
-            Self::Within(schema, name) => {
-                // SAFETY: a look-up inside a transaction; null or a copy.
-                let schema = unsafe { bytes(pg_sys::get_namespace_name(*schema)) };
-                hash_name(&schema, name)
+            // No user's schema is called so.
+            Self::Role(name) => hash_name(b"pg_authid", name),
+            Self::Function(Signature { schema, name, arguments }) => {
+                hash_name(&name_of(schema), &signatures::text(name, arguments))
             }
+            Self::Within(schema, name) => hash_name(&name_of(schema), name),
         }
     }
 }

@@ -1,9 +1,12 @@
 //! Which tables a statement keeps writers away from, and by which lock: as the server takes them.
 
-use super::dependents::{self, Object};
+mod altered;
+mod maintained;
+
+use super::dependents::{self, Object, relation};
 use super::views;
 use crate::pg::encoding::SqlText;
-use crate::pg::parse::{bytes, elements, look_up, oids, tag};
+use crate::pg::parse::{elements, look_up, tag};
 use crate::pg::spi::Spi;
 use crate::pg::{catalog, compat, inheritance, sqlrun, sys};
 use core::ffi::c_char;
@@ -41,11 +44,11 @@ pub(super) struct Tables {
 
 impl Tables {
     /// Those of a statement that is about to run. What does not exist, or is not this user's to change, the
-    /// server will refuse.
+    /// server will refuse. If it `is_alone`, its transaction ends with it.
     ///
     /// # Safety
     /// `stmt` is a utility statement, inside a transaction.
-    pub(super) unsafe fn of(stmt: *const pg_sys::Node) -> Self {
+    pub(super) unsafe fn of(stmt: *const pg_sys::Node, is_alone: bool) -> Self {
         let mut tables = Self::default();
         // SAFETY: each arm reads the node as what its tag says.
         unsafe {
@@ -67,6 +70,12 @@ impl Tables {
                     tables.named((*stmt.cast::<pg_sys::AlterSeqStmt>()).sequence, ROWS, 0);
                 }
                 NodeTag::T_TruncateStmt => tables.truncated(&*stmt.cast()),
+                NodeTag::T_RefreshMatViewStmt => tables.refreshed(&*stmt.cast()),
+                NodeTag::T_ReindexStmt | NodeTag::T_ClusterStmt if !is_alone => {
+                    tables.rebuilt(stmt)
+                }
+                NodeTag::T_CommentStmt | NodeTag::T_SecLabelStmt => tables.annotated(stmt),
+                NodeTag::T_CreateStatsStmt => tables.analyzed(&*stmt.cast()),
                 NodeTag::T_LockStmt => tables.locked(&*stmt.cast()),
                 NodeTag::T_IndexStmt => {
                     let index = &*stmt.cast::<pg_sys::IndexStmt>();
@@ -233,10 +242,17 @@ impl Tables {
     /// A table that is changed CONCURRENTLY.
     fn beside_writers(&mut self, table: Oid) {
         self.are_beside_writers = true;
+        self.own(table, CHANGES);
+    }
+
+    /// A table alone, if there is one and it is this user's. Returns whether that is so.
+    fn own(&mut self, table: Oid, mode: i32) -> bool {
         // SAFETY: it was found a moment ago, inside this transaction.
-        if table != pg_sys::InvalidOid && unsafe { is_allowed(table, 0) } {
-            self.add(table, CHANGES);
+        let is_own = table != pg_sys::InvalidOid && unsafe { is_allowed(table, 0) };
+        if is_own {
+            self.add(table, mode);
         }
+        is_own
     }
 
     /// What inherits from a table.
@@ -269,52 +285,12 @@ impl Tables {
         }
     }
 
-    unsafe fn altered(&mut self, alter: &pg_sys::AlterTableStmt) {
-        // SAFETY: a statement of the parser, whose commands are read as what they are.
-        unsafe {
-            let mode = pg_sys::AlterTableGetLockLevel(alter.cmds);
-            let table = match mode >= INDEX {
-                true => self.named(alter.relation, mode, 0),
-                false => look_up(alter.relation),
-            };
-            if table == pg_sys::InvalidOid || !is_allowed(table, 0) {
-                return;
-            }
-            self.add(table, mode);
-            if alter.objtype == ObjectType::OBJECT_TYPE {
-                self.found(dependents::TYPED, relation(table), b"", ALL);
-            }
-            for command in elements::<pg_sys::AlterTableCmd>(alter.cmds) {
-                let command = &*command;
-                match command.subtype {
-                    AlterTableType::AT_AddColumn | AlterTableType::AT_AddConstraint => {
-                        self.referred(command.def);
-                    }
-                    AlterTableType::AT_AttachPartition | AlterTableType::AT_DetachPartition => {
-                        let part = &*command.def.cast::<pg_sys::PartitionCmd>();
-                        if part.concurrent {
-                            self.beside_writers(table);
-                            self.beside_writers(look_up(part.name));
-                        } else {
-                            self.named(part.name, ALL, 0);
-                            self.parent_of_partition(table);
-                        }
-                    }
-                    AlterTableType::AT_DropColumn
-                    | AlterTableType::AT_AlterColumnType
-                    | AlterTableType::AT_DropConstraint => {
-                        self.partners(table, &bytes(command.name));
-                    }
-                    _ => {}
-                }
-            }
-        }
-    }
-
     unsafe fn created(&mut self, create: &pg_sys::CreateStmt) {
         // SAFETY: a statement of the parser.
         unsafe {
-            if crate::ddl::makes_no_table(create) {
+            let is_temporary =
+                (*create.relation).relpersistence as u8 == pg_sys::RELPERSISTENCE_TEMP;
+            if is_temporary || crate::ddl::makes_no_table(create) {
                 return;
             }
             for list in [create.tableElts, create.constraints] {
@@ -322,13 +298,10 @@ impl Tables {
                     self.referred(node);
                 }
             }
-            if !create.partbound.is_null() {
-                for parent in elements::<pg_sys::RangeVar>(create.inhRelations) {
-                    let table = look_up(parent);
-                    if table != pg_sys::InvalidOid && is_allowed(table, 0) {
-                        self.add(table, ALL);
-                        self.parent_of_partition(table);
-                    }
+            for parent in elements::<pg_sys::RangeVar>(create.inhRelations) {
+                let (table, is_partition) = (look_up(parent), !create.partbound.is_null());
+                if self.own(table, if is_partition { ALL } else { CHANGES }) && is_partition {
+                    self.parent_of_partition(table);
                 }
             }
         }
@@ -376,6 +349,9 @@ impl Tables {
                     }
                     let reach = dependents::reach(drop.behavior).as_bytes();
                     self.found(dependents::DROPPED_WITH, object, reach, ALL);
+                    if drop.removeType == ObjectType::OBJECT_STATISTIC_EXT {
+                        self.found(dependents::ANALYZED, object, b"", CHANGES);
+                    }
                 }
             }
         }
@@ -390,7 +366,7 @@ impl Tables {
             // Nothing is locked yet: it may be none any more.
             if table == dropped
                 && pg_sys::get_rel_relispartition(table)
-                && let Some(&parent) = oids(sys::get_partition_ancestors(table)).first()
+                && let Some(&parent) = ask(PARENTS, relation(table), b"").first()
             {
                 self.add(parent, ALL);
                 self.default_partition(parent);
@@ -457,6 +433,11 @@ impl Tables {
             self.found(REFERRING, relation(self.all[next].oid), b"", ALL);
             next += 1;
         }
+        if truncate.restart_seqs {
+            for table in self.all.clone() {
+                self.found(dependents::SEQUENCES, relation(table.oid), b"", ALL);
+            }
+        }
     }
 
     /// What LOCK TABLE names, if that keeps writers or others like itself away.
@@ -507,12 +488,6 @@ impl Tables {
         }
     }
 
-    /// Tables at the other end of foreign keys: of all, or of those that have to do with this column or
-    /// constraint.
-    fn partners(&mut self, table: Oid, name: &[u8]) {
-        self.found(PARTNERS, relation(table), name, ALL);
-    }
-
     /// What a query says of an object.
     fn found(&mut self, query: &str, object: Object, name: &[u8], mode: i32) {
         self.of_any_owner(ask(query, object, name), mode);
@@ -555,18 +530,19 @@ fn owns_type(of: Oid) -> bool {
         .is_some_and(|owner| unsafe { pg_sys::has_privs_of_role(pg_sys::GetUserId(), owner) })
 }
 
+/// Tables at the other end of foreign keys: of all, or of those that have to do with column or constraint `$3`.
 const PARTNERS: &str = "SELECT CASE conrelid WHEN $2 THEN confrelid ELSE conrelid END \
      FROM pg_constraint f WHERE contype = 'f' AND $2 IN (conrelid, confrelid) AND $1 <> 0 AND ($3 IN ('', conname) \
-     OR conindid IN (SELECT conindid FROM pg_constraint WHERE conrelid = $2 AND conname = $3 AND conindid <> 0) \
+     OR conindid IN (SELECT conindid FROM pg_constraint WHERE conrelid = $2 AND conname = $3 AND conindid <> 0 AND contype <> 'f') \
      OR EXISTS (SELECT FROM pg_attribute WHERE attrelid = $2 AND attname = $3 \
                 AND attnum = ANY (CASE conrelid WHEN $2 THEN conkey ELSE confkey END)))";
 
+/// Also of a partition that is being detached.
+const PARENTS: &str =
+    "SELECT inhparent FROM pg_inherits WHERE inhrelid = $2 AND $1 <> 0 AND $3 = ''";
+
 const REFERRING: &str = "SELECT conrelid FROM pg_constraint \
      WHERE contype = 'f' AND confrelid = $2 AND $1 <> 0 AND $3 = ''";
-
-fn relation(table: Oid) -> Object {
-    (pg_sys::RelationRelationId, table)
-}
 
 /// Whether the user may ask for the statement: who may not must not keep others waiting.
 ///
@@ -674,7 +650,7 @@ pub(super) unsafe fn lock_renamed_role(stmt: *const pg_sys::Node) {
 
 /// Whether sessions of other nodes may be using it: a table, view or sequence that is neither temporary nor made in
 /// this very transaction.
-fn is_known_elsewhere(table: Oid) -> bool {
+pub(super) fn is_known_elsewhere(table: Oid) -> bool {
     if table.to_u32() < pg_sys::FirstNormalObjectId {
         return false;
     }

@@ -59,7 +59,10 @@ unsafe fn named(roles: Vec<*mut pg_sys::RoleSpec>) -> Vec<Oid> {
 ///
 /// # Safety
 /// Options of the parser, of which these have lists of roles.
-unsafe fn in_options(options: *mut pg_sys::List, names: &[&[u8]]) -> Vec<*mut pg_sys::RoleSpec> {
+pub(super) unsafe fn in_options(
+    options: *mut pg_sys::List,
+    names: &[&[u8]],
+) -> Vec<*mut pg_sys::RoleSpec> {
     // SAFETY: the caller's promise.
     unsafe {
         let options = elements::<pg_sys::DefElem>(options).into_iter();

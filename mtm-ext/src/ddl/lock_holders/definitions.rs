@@ -1,0 +1,341 @@
+//! Who changes an object waits for another node's open change of it, and then finds what that has left. Its definition is
+//! asked for as a row is (specs/adr/0305), before the statement locks anything that the other change needs here.
+
+use super::dependents::{Object, relation};
+use super::described::version;
+use super::{locker, new_names, signatures, tables};
+use crate::ddl::{grant_targets, temporary_dependencies};
+use crate::locks::row_wait::hash_name;
+use crate::pg::callbacks::{Got, Policy, callbacks};
+use crate::pg::parse::{bytes, elements, look_up, strings, tag};
+use crate::pg::{catalog, compat, rights};
+use mtm_node::lock_manager::Strength;
+use pgrx::pg_sys::{self, NodeTag, ObjectType, Oid};
+
+/// Changes exclude each other.
+const ALTERS: Strength = Strength::NoKeyUpdate;
+/// These also exclude who creates something in the object.
+const REMOVES: Strength = Strength::Update;
+
+/// Asks for what a statement changes, but for the tables that it locks.
+///
+/// # Safety
+/// `stmt` is a utility statement that is about to run.
+pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
+    // SAFETY: the caller's promise.
+    let look = || unsafe {
+        let (objects, strength) = changed(stmt);
+        let mut keys = keys(objects, &aspect(stmt), |one, owner| may_change(tag(stmt), one, owner));
+        // What a schema has comes in each node's own order.
+        if tag(stmt) == NodeTag::T_GrantStmt
+            && (*stmt.cast::<pg_sys::GrantStmt>()).targtype
+                == pg_sys::GrantTargetType::ACL_TARGET_ALL_IN_SCHEMA
+        {
+            keys.sort_unstable();
+        }
+        (keys, strength)
+    };
+    let (mut wanted, had) = (look(), (callbacks().rows_locked)());
+    while ask(&wanted.0, wanted.1) {
+        // Who was waited for may have dropped it, or put another one in its place.
+        let now = look();
+        if now == wanted {
+            return;
+        }
+        (callbacks().free_rows)(had);
+        wanted = now;
+    }
+}
+
+/// GRANT and REVOKE change a table's row in the catalog without a lock on it, so they need no proxies. They only keep out
+/// of the way of lockers, who may change the same row.
+///
+/// # Safety
+/// One of them, which is about to run.
+pub(super) unsafe fn lock_privileges(stmt: *const pg_sys::Node) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        if (*stmt.cast::<pg_sys::GrantStmt>()).is_grant {
+            exclude_lockers(grant_targets::objects(stmt), Policy::Wait);
+            lock(stmt);
+        } else {
+            lock(stmt);
+            // Who is to lose his rights may have locked the table by them.
+            exclude_lockers(grant_targets::objects(stmt), Policy::Ask);
+        }
+    }
+}
+
+fn exclude_lockers(mut objects: Vec<Object>, policy: Policy) {
+    objects.retain(|one| {
+        *one == relation(one.1) && tables::is_known_elsewhere(one.1) && rights::owns(one.1)
+    });
+    let mut places: Vec<_> = objects.into_iter().map(|(_, table)| super::place(table, 0)).collect();
+    // One order for all nodes, which list a schema's tables each in its own.
+    places
+        .sort_unstable_by(|one, other| (&one.schema, &one.name).cmp(&(&other.schema, &other.name)));
+    for place in places {
+        if (callbacks().takes_values)()
+            && locker::stand_in_line(&place, ALTERS, policy) == Got::Asked
+        {
+            new_names::await_schema_changes();
+        }
+    }
+}
+
+/// For a schema in which the user is about to create something.
+pub(super) fn keep_schema(schema: Oid) {
+    let keys = keys(vec![(pg_sys::NamespaceRelationId, schema)], b"", |_, _| true);
+    ask(&keys, Strength::KeyShare);
+}
+
+/// Whether other nodes had to be asked.
+fn ask(keys: &[u64], strength: Strength) -> bool {
+    keys.iter().filter(|key| new_names::ask(**key, strength) == Got::Asked).count() > 0
+}
+
+/// Who may not must not keep others waiting.
+fn may_change(statement: NodeTag, (class, object): Object, owner: Oid) -> bool {
+    // SAFETY: look-ups inside a transaction.
+    unsafe {
+        let user = pg_sys::GetUserId();
+        if class != pg_sys::AuthIdRelationId || statement == NodeTag::T_AlterDefaultPrivilegesStmt {
+            return pg_sys::has_privs_of_role(user, owner);
+        }
+        compat::may_rename_role(object, user)
+            || match statement {
+                NodeTag::T_GrantRoleStmt => pg_sys::is_admin_of_role(user, object),
+                NodeTag::T_AlterRoleStmt | NodeTag::T_AlterRoleSetStmt => user == object,
+                _ => false,
+            }
+    }
+}
+
+/// What other nodes call these objects. Left out is what they do not know, and what has no owner:
+/// that is a part of a table.
+fn keys(objects: Vec<Object>, aspect: &[u8], counts: impl Fn(Object, Oid) -> bool) -> Vec<u64> {
+    if objects.is_empty() {
+        return Vec::new();
+    }
+    // SAFETY: look-ups inside a transaction, which give null or a copy.
+    let key = |object @ (class, oid): Object, snapshot| unsafe {
+        let version = version(object, snapshot)?;
+        let owner = if class == pg_sys::AuthIdRelationId { oid } else { version.owner? };
+        let (schema, name) = version.name;
+        if schema.is_some_and(|schema| pg_sys::isAnyTempNamespace(schema)) || !counts(object, owner)
+        {
+            return None;
+        }
+        // With the owner, namesakes of two roles never wait for each other.
+        let place = [
+            aspect.to_vec(),
+            class.to_u32().to_le_bytes().to_vec(),
+            bytes(pg_sys::GetUserNameFromId(owner, true)),
+            schema.map(|schema| bytes(pg_sys::get_namespace_name(schema))).unwrap_or_default(),
+        ];
+        let name = match class {
+            pg_sys::ProcedureRelationId => signatures::text(&name?, &signatures::of_function(oid)?),
+            _ => name?,
+        };
+        Some(hash_name(&place.join(&0), &name))
+    };
+    catalog::as_committed(|snapshot| {
+        objects.into_iter().filter_map(|object| key(object, snapshot)).collect()
+    })
+}
+
+/// What a statement changes of a role. The server keeps these in rows of their own, and a member who may change one must not
+/// hold up the others.
+///
+/// # Safety
+/// As [`lock`].
+unsafe fn aspect(stmt: *const pg_sys::Node) -> Vec<u8> {
+    // SAFETY: read as what its tag says; that option has a list of strings.
+    unsafe {
+        match tag(stmt) {
+            NodeTag::T_AlterRoleSetStmt => b"settings".to_vec(),
+            NodeTag::T_GrantRoleStmt => b"members".to_vec(),
+            NodeTag::T_AlterDefaultPrivilegesStmt => {
+                let options = (*stmt.cast::<pg_sys::AlterDefaultPrivilegesStmt>()).options;
+                let options = elements::<pg_sys::DefElem>(options).into_iter();
+                let lists = options.filter(|one| bytes((**one).defname) == b"schemas");
+                let schemas = lists.flat_map(|one| strings((*one).arg.cast())).flatten();
+                b"privileges".iter().copied().chain(schemas).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// # Safety
+/// As [`lock`].
+unsafe fn changed(stmt: *const pg_sys::Node) -> (Vec<Object>, Strength) {
+    // SAFETY: each arm reads the node as what its tag says; the parser has made each object for its kind.
+    unsafe {
+        let removed = match tag(stmt) {
+            NodeTag::T_DropStmt => {
+                let drop = &*stmt.cast::<pg_sys::DropStmt>();
+                elements(drop.objects)
+                    .into_iter()
+                    .filter_map(|one| named(drop.removeType, one))
+                    .collect()
+            }
+            NodeTag::T_DropRoleStmt => {
+                roles(elements((*stmt.cast::<pg_sys::DropRoleStmt>()).roles))
+            }
+            NodeTag::T_RenameStmt => {
+                let rename = &*stmt.cast::<pg_sys::RenameStmt>();
+                let found = super::renamed::of(stmt).or_else(|| unlocked(rename.relation));
+                Vec::from_iter(found.or_else(|| named(rename.renameType, rename.object)))
+            }
+            NodeTag::T_AlterObjectSchemaStmt => {
+                let alter = &*stmt.cast::<pg_sys::AlterObjectSchemaStmt>();
+                Vec::from_iter(named(alter.objectType, alter.object))
+            }
+            NodeTag::T_GrantStmt => return (grant_targets::objects(stmt), ALTERS),
+            NodeTag::T_CommentStmt | NodeTag::T_SecLabelStmt => {
+                let mut objects = grant_targets::objects(stmt);
+                objects.retain(|one| *one != relation(one.1) || !tables::is_known_elsewhere(one.1));
+                return (objects, ALTERS);
+            }
+            _ => {
+                return (
+                    altered(stmt).map_or_else(|| altered_roles(stmt), |one| vec![one]),
+                    ALTERS,
+                );
+            }
+        };
+        (removed, REMOVES)
+    }
+}
+
+/// # Safety
+/// As [`lock`].
+unsafe fn altered(stmt: *const pg_sys::Node) -> Option<Object> {
+    // SAFETY: each arm reads the node as what its tag says; look-ups that give 0 for what is missing.
+    unsafe {
+        let of_type = |names: *mut pg_sys::List| named(ObjectType::OBJECT_TYPE, names.cast());
+        match tag(stmt) {
+            NodeTag::T_AlterEnumStmt => of_type((*stmt.cast::<pg_sys::AlterEnumStmt>()).typeName),
+            NodeTag::T_AlterDomainStmt => {
+                of_type((*stmt.cast::<pg_sys::AlterDomainStmt>()).typeName)
+            }
+            NodeTag::T_AlterTableStmt => {
+                unlocked((*stmt.cast::<pg_sys::AlterTableStmt>()).relation)
+            }
+            NodeTag::T_AlterFunctionStmt => {
+                let alter = &*stmt.cast::<pg_sys::AlterFunctionStmt>();
+                named(alter.objtype, alter.func.cast())
+            }
+            NodeTag::T_AlterOwnerStmt => {
+                let alter = &*stmt.cast::<pg_sys::AlterOwnerStmt>();
+                named(alter.objectType, alter.object)
+            }
+            NodeTag::T_CreateFunctionStmt
+                if (*stmt.cast::<pg_sys::CreateFunctionStmt>()).replace =>
+            {
+                Some((
+                    pg_sys::ProcedureRelationId,
+                    signatures::Signature::of(&*stmt.cast())?.find(),
+                ))
+            }
+            NodeTag::T_AlterExtensionStmt => {
+                let name = (*stmt.cast::<pg_sys::AlterExtensionStmt>()).extname;
+                Some((pg_sys::ExtensionRelationId, pg_sys::get_extension_oid(name, true)))
+            }
+            NodeTag::T_AlterPublicationStmt => {
+                let name = (*stmt.cast::<pg_sys::AlterPublicationStmt>()).pubname;
+                named(ObjectType::OBJECT_PUBLICATION, pg_sys::makeString(name).cast())
+            }
+            NodeTag::T_AlterDatabaseSetStmt => {
+                let name = (*stmt.cast::<pg_sys::AlterDatabaseSetStmt>()).dbname;
+                Some((pg_sys::DatabaseRelationId, pg_sys::get_database_oid(name, true)))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Roles that get other attributes, settings, members or default privileges.
+///
+/// # Safety
+/// As [`lock`].
+unsafe fn altered_roles(stmt: *const pg_sys::Node) -> Vec<Object> {
+    // SAFETY: each arm reads the node as what its tag says; look-ups that give 0 for what is missing.
+    unsafe {
+        match tag(stmt) {
+            NodeTag::T_AlterRoleStmt => match &*stmt.cast::<pg_sys::AlterRoleStmt>() {
+                // Then the server asks for no right.
+                alter if alter.options.is_null() => Vec::new(),
+                alter => roles(vec![alter.role]),
+            },
+            NodeTag::T_AlterRoleSetStmt => {
+                roles(vec![(*stmt.cast::<pg_sys::AlterRoleSetStmt>()).role])
+            }
+            NodeTag::T_GrantRoleStmt => {
+                let granted = (*stmt.cast::<pg_sys::GrantRoleStmt>()).granted_roles;
+                let names =
+                    elements::<pg_sys::AccessPriv>(granted).into_iter().map(|one| (*one).priv_name);
+                names
+                    .filter(|name| !name.is_null())
+                    .map(|name| role(pg_sys::get_role_oid(name, true)))
+                    .collect()
+            }
+            NodeTag::T_AlterDefaultPrivilegesStmt => {
+                let options = (*stmt.cast::<pg_sys::AlterDefaultPrivilegesStmt>()).options;
+                match super::uncompared::in_options(options, &[b"roles"]) {
+                    none if none.is_empty() => vec![role(pg_sys::GetUserId())],
+                    some => roles(some),
+                }
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+const fn role(role: Oid) -> Object {
+    (pg_sys::AuthIdRelationId, role)
+}
+
+/// # Safety
+/// Null, or the parser's names of roles.
+unsafe fn roles(names: Vec<*mut pg_sys::RoleSpec>) -> Vec<Object> {
+    // SAFETY: the caller's promise; a look-up that gives 0 for what is missing.
+    let find = |name| role(unsafe { pg_sys::get_rolespec_oid(name, true) });
+    names.into_iter().filter(|name| !name.is_null()).map(|name| find(name.cast_const())).collect()
+}
+
+/// A relation that no proxy locks: an index, a composite type or a foreign table.
+///
+/// # Safety
+/// Null, or a name of the parser.
+unsafe fn unlocked(name: *const pg_sys::RangeVar) -> Option<Object> {
+    // SAFETY: the caller's promise; look-ups that give 0 for what is missing.
+    unsafe {
+        let found = (!name.is_null()).then(|| look_up(name))?;
+        b"iIcf".contains(&(pg_sys::get_rel_relkind(found) as u8)).then_some(relation(found))
+    }
+}
+
+/// An object that is neither a relation nor a part of something.
+///
+/// # Safety
+/// `object` is null, or what the parser makes for this kind.
+unsafe fn named(kind: ObjectType::Type, object: *mut pg_sys::Node) -> Option<Object> {
+    const OTHERS: [ObjectType::Type; 10] = [
+        ObjectType::OBJECT_DOMCONSTRAINT,
+        ObjectType::OBJECT_FOREIGN_TABLE,
+        ObjectType::OBJECT_INDEX,
+        ObjectType::OBJECT_MATVIEW,
+        ObjectType::OBJECT_POLICY,
+        ObjectType::OBJECT_RULE,
+        ObjectType::OBJECT_SEQUENCE,
+        ObjectType::OBJECT_TABLE,
+        ObjectType::OBJECT_TRIGGER,
+        ObjectType::OBJECT_VIEW,
+    ];
+    // SAFETY: the caller's promise.
+    let found = (!OTHERS.contains(&kind))
+        .then(|| unsafe { temporary_dependencies::found(kind, object) })??;
+    Some((found.classId, found.objectId))
+}

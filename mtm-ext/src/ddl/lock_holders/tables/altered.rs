@@ -1,0 +1,109 @@
+//! The tables that ALTER TABLE and ALTER INDEX lock.
+
+use super::dependents::{self, relation};
+use super::{ALL, CHANGES, INDEX, PARTNERS, REFERRING, ROWS, Tables, ask};
+use crate::pg::parse::{bytes, elements, look_up};
+use pgrx::pg_sys::{self, AlterTableType, ObjectType, Oid};
+
+const REFERRED: &str = "SELECT confrelid FROM pg_constraint \
+     WHERE contype = 'f' AND conrelid = $2 AND $1 <> 0 AND $3 = ''";
+
+impl Tables {
+    /// # Safety
+    /// A statement of the parser, inside a transaction.
+    pub(super) unsafe fn altered(&mut self, alter: &pg_sys::AlterTableStmt) {
+        // SAFETY: the caller's promise.
+        unsafe {
+            let mode = pg_sys::AlterTableGetLockLevel(alter.cmds);
+            let table = match mode >= INDEX {
+                true => self.named(alter.relation, mode, 0),
+                false => look_up(alter.relation),
+            };
+            if !self.own(table, mode) {
+                return;
+            }
+            if mode == ALL {
+                self.table_of_index(table);
+            }
+            if alter.objtype == ObjectType::OBJECT_TYPE {
+                self.found(dependents::TYPED, relation(table), b"", ALL);
+            }
+            for command in elements::<pg_sys::AlterTableCmd>(alter.cmds) {
+                self.command(table, &*command);
+            }
+        }
+    }
+
+    /// For an index that is locked against everybody, which no proxy can do: whoever plans a query of its table opens it.
+    fn table_of_index(&mut self, index: Oid) {
+        // SAFETY: a cache look-up; 0 is the table of what is no index.
+        self.own(unsafe { pg_sys::IndexGetRelation(index, true) }, ALL);
+    }
+
+    /// # Safety
+    /// A command of the parser for this table.
+    unsafe fn command(&mut self, table: Oid, command: &pg_sys::AlterTableCmd) {
+        // SAFETY: the caller's promise: each kind of command comes with its own node.
+        unsafe {
+            let (whole, name) = (relation(table), bytes(command.name));
+            match command.subtype {
+                AlterTableType::AT_AddColumn | AlterTableType::AT_AddConstraint => {
+                    self.referred(command.def);
+                }
+                AlterTableType::AT_AttachPartition => self.attached(table, &*command.def.cast()),
+                AlterTableType::AT_DetachPartition => self.detached(table, &*command.def.cast()),
+                AlterTableType::AT_DetachPartitionFinalize => {
+                    self.named((*command.def.cast::<pg_sys::PartitionCmd>()).name, ALL, 0);
+                }
+                AlterTableType::AT_AddInherit => _ = self.own(look_up(command.def.cast()), CHANGES),
+                AlterTableType::AT_DropColumn => {
+                    self.found(PARTNERS, whole, &name, ALL);
+                    if command.behavior == pg_sys::DropBehavior::DROP_CASCADE {
+                        self.found(dependents::DROPPED_WITH_COLUMN, whole, &name, ALL);
+                    }
+                    self.found(dependents::SEQUENCES, whole, &name, ALL);
+                }
+                AlterTableType::AT_AlterColumnType | AlterTableType::AT_DropConstraint => {
+                    self.found(PARTNERS, whole, &name, ALL);
+                }
+                AlterTableType::AT_SetIdentity => {
+                    self.found(dependents::SEQUENCES, whole, &name, ROWS)
+                }
+                AlterTableType::AT_DropIdentity | AlterTableType::AT_ChangeOwner => {
+                    self.found(dependents::SEQUENCES, whole, &name, ALL);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// # Safety
+    /// As [`Self::command`].
+    unsafe fn attached(&mut self, table: Oid, part: &pg_sys::PartitionCmd) {
+        // SAFETY: the caller's promise.
+        let part = unsafe { self.named(part.name, ALL, 0) };
+        self.table_of_index(part);
+        self.parent_of_partition(table);
+        // A foreign key that the parent has, too, loses its triggers there.
+        let [mut common, of_parent] = [part, table].map(|one| ask(REFERRED, relation(one), b""));
+        common.retain(|one| of_parent.contains(one));
+        self.of_any_owner(common, ALL);
+    }
+
+    /// # Safety
+    /// As [`Self::command`].
+    unsafe fn detached(&mut self, table: Oid, part: &pg_sys::PartitionCmd) {
+        // SAFETY: the caller's promise.
+        unsafe {
+            if part.concurrent {
+                self.beside_writers(table);
+                self.beside_writers(look_up(part.name));
+            } else {
+                self.named(part.name, ALL, 0);
+                self.parent_of_partition(table);
+            }
+        }
+        // Rows that refer to the partition are looked for in the first step, and their constraints go in the last.
+        self.found(REFERRING, relation(table), b"", if part.concurrent { INDEX } else { ALL });
+    }
+}

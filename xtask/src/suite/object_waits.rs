@@ -1,0 +1,294 @@
+//! A schema change waits for another node's change of the same object, also where that is no table. Nobody gets 40001.
+
+use super::arena::Arena;
+use super::checks;
+use super::on_the_side::owner;
+use super::row_waits::{table, while_waits};
+use crate::cluster::Kind;
+use crate::wait::until;
+use anyhow::{Context, Result, ensure};
+use std::time::Duration;
+
+checks!("object_waits":
+    refreshes_follow_each_other,
+    changes_of_an_object_follow_each_other,
+    nobody_is_refused_for_a_row_of_a_catalog,
+    a_long_migration_keeps_its_names,
+    other_objects_are_free,
+    only_an_owner_keeps_others_waiting,
+    lock_table_needs_a_transaction_first,
+    a_name_is_asked_for_behind_its_table,
+    an_old_snapshot_finds_a_refreshed_view_full,
+    what_a_statement_locks_besides,
+    a_dropped_partition_leaves_its_parents_keys_alone,
+    a_detach_that_was_canceled,
+    one_locker_of_a_deadlock_goes_on,
+);
+
+/// The second statement waits for the transaction of the first one, and both commit.
+fn follows(a: &Arena, first: &str, second: &str) -> Result<()> {
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run(&format!("BEGIN; {first}"))?;
+    two.run("BEGIN")?;
+    let outcome = while_waits(a, 2, &two, second, || Ok(one.run("COMMIT").map(drop)?))?;
+    outcome.and_then(|_| two.run("COMMIT")).map(drop).with_context(|| format!("{first}; {second}"))
+}
+
+fn refreshes_follow_each_other(a: &Arena) -> Result<()> {
+    table(a, "ow_base")?;
+    a.run(
+        1,
+        "CREATE MATERIALIZED VIEW ow_view AS TABLE ow_base; CREATE UNIQUE INDEX ON ow_view(id)",
+    )?;
+    let [whole, beside] =
+        ["", "CONCURRENTLY"].map(|how| format!("REFRESH MATERIALIZED VIEW {how} ow_view"));
+    for (first, second) in
+        [(&whole, &whole), (&whole, &beside), (&beside, &whole), (&beside, &beside)]
+    {
+        a.run(3, "UPDATE ow_base SET v = v + 1")?;
+        follows(a, first, second)?;
+    }
+    let one = a.on(1)?;
+    one.run(&format!("BEGIN; UPDATE ow_base SET v = 0; {beside}"))?;
+    a.expect("SELECT count(*), sum(v) FROM ow_view", "10,40")
+}
+
+fn changes_of_an_object_follow_each_other(a: &Arena) -> Result<()> {
+    table(a, "ow_noted")?;
+    let anew = "DROP FUNCTION IF EXISTS ow_f; CREATE FUNCTION ow_f(int) RETURNS int RETURN 1";
+    a.run(1, &format!("CREATE TYPE ow_kind AS ENUM ('a'); CREATE SCHEMA ow_gone; {anew}"))?;
+    for both in [
+        "ALTER TYPE ow_kind ADD VALUE IF NOT EXISTS 'b'",
+        "COMMENT ON COLUMN ow_noted.v IS 'noted'",
+        "COMMENT ON FUNCTION ow_f IS 'noted'",
+        "ALTER INDEX ow_noted_pkey SET (fillfactor = 50)",
+        anew,
+    ] {
+        follows(a, both, both)?;
+    }
+    follows(a, "CREATE VIEW ow_gone.v AS SELECT", "DROP SCHEMA ow_gone CASCADE")?;
+    a.expect("SELECT enum_last(NULL::ow_kind), ow_f(0), to_regnamespace('ow_gone')", "b,1,~")
+}
+
+/// One server waits, too, and then says "tuple concurrently updated" or 23505.
+fn nobody_is_refused_for_a_row_of_a_catalog(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    table(a, "ow_granted")?;
+    let replace = "CREATE OR REPLACE FUNCTION ow_g(x int, OUT int) RETURN 1";
+    let grant = "GRANT SELECT ON ow_granted TO ow_role";
+    for both in [
+        "DO 'BEGIN CREATE ROLE ow_role; EXCEPTION WHEN duplicate_object THEN END'",
+        "ALTER ROLE ow_role CONNECTION LIMIT 3",
+        "ALTER ROLE ow_role SET work_mem = '1MB'",
+        "GRANT pg_monitor TO ow_role",
+        "ALTER DEFAULT PRIVILEGES FOR ROLE ow_role GRANT SELECT ON TABLES TO PUBLIC",
+        replace,
+        replace,
+        "ALTER FUNCTION ow_g STABLE",
+        "ALTER FUNCTION ow_g OWNER TO ow_role",
+        "CREATE OR REPLACE VIEW ow_new AS SELECT 1",
+        "CREATE INDEX IF NOT EXISTS ow_index ON ow_granted(v)",
+        grant,
+    ] {
+        follows(a, both, both)?;
+    }
+    follows(a, grant, "ALTER TABLE ow_granted ADD w int")?;
+    follows(a, "ALTER TABLE ow_granted DROP w", grant)?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    let revoke = "REVOKE SELECT ON ow_granted FROM ow_role";
+    for first in [grant, revoke] {
+        for second in [grant, revoke, "ALTER TABLE ow_granted ALTER v SET DEFAULT 1"] {
+            one.run(&format!("BEGIN; {first}"))?;
+            let goes_on = || {
+                Ok(one.run("ALTER TABLE ow_granted ENABLE ROW LEVEL SECURITY; COMMIT").map(drop)?)
+            };
+            while_waits(a, 2, &two, second, goes_on)??;
+        }
+    }
+    follows(
+        a,
+        "ALTER TABLE ow_granted RENAME TO ow_renamed",
+        "CREATE TABLE IF NOT EXISTS ow_renamed()",
+    )?;
+    a.run(1, "DROP OWNED BY ow_role")?;
+    follows(a, "DROP ROLE ow_role", "DROP ROLE IF EXISTS ow_role")
+}
+
+fn a_long_migration_keeps_its_names(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    table(a, "ow_filled")?;
+    let create = "CREATE TABLE IF NOT EXISTS ow_late(id int PRIMARY KEY)";
+    follows(a, &format!("INSERT INTO ow_filled SELECT generate_series(11, 200); {create}"), create)
+}
+
+fn other_objects_are_free(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SCHEMA ow_shared")?;
+    let sessions = [a.on(1)?, a.on(2)?];
+    for _made_then_replaced in 0..2 {
+        for (session, of) in sessions.iter().zip(["int", "text"]) {
+            session.run(&format!(
+                "BEGIN; SET LOCAL lock_timeout = '1s'; CREATE OR REPLACE FUNCTION ow_shared.f({of}) RETURNS int RETURN 1;
+                 CREATE OR REPLACE FUNCTION pg_temp.f() RETURNS int RETURN 1"
+            ))?;
+        }
+        sessions.iter().try_for_each(|session| session.run("COMMIT").map(drop))?;
+    }
+    Ok(())
+}
+
+/// His GRANT ends with a warning.
+fn only_an_owner_keeps_others_waiting(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (stranger, two) = (owner(a, "ow_stranger")?, a.on(2)?);
+    two.run("CREATE FUNCTION public.ow_theirs() RETURNS int RETURN 1")?;
+    stranger.run("BEGIN; GRANT ALL ON FUNCTION public.ow_theirs TO PUBLIC")?;
+    two.run(
+        "BEGIN; SET LOCAL lock_timeout = '1s'; COMMENT ON FUNCTION public.ow_theirs IS 'mine'",
+    )?;
+    Ok(())
+}
+
+fn lock_table_needs_a_transaction_first(a: &Arena) -> Result<()> {
+    table(a, "ow_locked")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    // It takes no snapshot.
+    one.run("BEGIN; LOCK ow_locked; SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; COMMIT")?;
+    one.run("BEGIN; TABLE ow_locked")?;
+    for (sql, state) in [
+        ("LOCK ow_locked NOWAIT", "25P01"),
+        ("LOCK ow_locked NOWAIT; SELECT", "55P03"),
+        ("DO 'BEGIN LOCK ow_locked NOWAIT; END'", "55P03"),
+    ] {
+        let outcome = two.run(sql);
+        ensure!(outcome.as_ref().is_err_and(|error| error.state == state), "{sql}: {outcome:?}");
+    }
+    Ok(())
+}
+
+/// Or whom it waits for would wait for the name.
+fn a_name_is_asked_for_behind_its_table(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE TABLE ow_parted(id int PRIMARY KEY, v int) PARTITION BY LIST (id)")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    for create in [
+        "CREATE TABLE IF NOT EXISTS ow_part PARTITION OF ow_parted DEFAULT",
+        "CREATE INDEX IF NOT EXISTS ow_parted_v ON ow_parted(v)",
+    ] {
+        one.run("BEGIN; DELETE FROM ow_parted")?;
+        while_waits(a, 2, &two, create, || {
+            Ok(one.run(&format!("{create}; COMMIT")).map(drop)?)
+        })??;
+    }
+    Ok(())
+}
+
+fn an_old_snapshot_finds_a_refreshed_view_full(a: &Arena) -> Result<()> {
+    table(a, "ow_source")?;
+    a.run(
+        1,
+        "CREATE MATERIALIZED VIEW ow_full AS TABLE ow_source; CREATE UNIQUE INDEX ON ow_full(id)",
+    )?;
+    let (reader, refresh) = (a.on(2)?, "REFRESH MATERIALIZED VIEW ow_full");
+    for (rows, count) in [("11, 11", "11"), ("12, 3000", "3000")] {
+        reader.run("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE ow_source")?;
+        a.run(1, &format!("INSERT INTO ow_source SELECT generate_series({rows}), 0; {refresh}"))?;
+        let found = reader.one("SELECT count(*) FROM ow_full")?;
+        ensure!(found == count, "{found} of {count} rows");
+        reader.run("COMMIT")?;
+    }
+    let again = "UPDATE ow_source SET v = v + 1; REFRESH MATERIALIZED VIEW CONCURRENTLY ow_full";
+    reader.run("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE ow_source")?;
+    a.run(1, &format!("{refresh}; {again}; {again}"))?;
+    let found = reader.one("SELECT count(*) || ' ' || sum(v) FROM ow_full")?;
+    ensure!(found == "3000 0", "rows of later refreshes: {found}");
+    a.expect("SELECT count(*), sum(v) FROM ow_full", "3000,6000")
+}
+
+/// Each second statement waits at once, and has nothing that the first one's commit needs.
+fn what_a_statement_locks_besides(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE ow_t(id int GENERATED BY DEFAULT AS IDENTITY PRIMARY KEY, v int, c int);
+         CREATE VIEW ow_v AS TABLE ow_t; CREATE VIEW ow_w AS SELECT FROM ow_v;
+         CREATE TABLE ow_p(id int PRIMARY KEY, t int REFERENCES ow_t) PARTITION BY LIST (id);
+         CREATE TABLE ow_p1(id int PRIMARY KEY, t int REFERENCES ow_t); CREATE TABLE ow_r(p int REFERENCES ow_p)",
+    )?;
+    let statistics = "CREATE STATISTICS IF NOT EXISTS ow_s ON id, v FROM ow_t";
+    for (first, second) in [
+        ("TRUNCATE ow_t RESTART IDENTITY CASCADE", "SELECT nextval('ow_t_id_seq')"),
+        ("ALTER TABLE ow_t ALTER id RESTART", "SELECT nextval('ow_t_id_seq')"),
+        ("REINDEX INDEX ow_t_pkey", "DELETE FROM ow_t"),
+        ("ALTER TABLE ow_t DROP c CASCADE; CREATE VIEW ow_w AS SELECT", "TABLE ow_w"),
+        (statistics, statistics),
+        ("CREATE TABLE ow_c1() INHERITS (ow_t)", "CREATE TABLE ow_c2() INHERITS (ow_t)"),
+        ("ALTER TABLE ow_p ATTACH PARTITION ow_p1 DEFAULT", "TABLE ow_t"),
+        ("CREATE INDEX ow_i ON ONLY ow_p(t); CREATE INDEX ow_i1 ON ow_p1(t)", "DELETE FROM ow_p"),
+        ("DELETE FROM ow_p1 WHERE t = 1", "ALTER INDEX ow_i ATTACH PARTITION ow_i1"),
+        ("ALTER TABLE ow_p DETACH PARTITION ow_p1", "TABLE ow_r"),
+    ] {
+        follows(a, first, second)?;
+    }
+    Ok(())
+}
+
+fn a_dropped_partition_leaves_its_parents_keys_alone(a: &Arena) -> Result<()> {
+    table(a, "ow_account")?;
+    a.run(
+        1,
+        "CREATE TABLE ow_log(id int PRIMARY KEY REFERENCES ow_account) PARTITION BY LIST (id)",
+    )?;
+    a.run(1, "CREATE TABLE ow_old PARTITION OF ow_log DEFAULT")?;
+    let reader = a.on(2)?;
+    reader.run("BEGIN; TABLE ow_account")?;
+    a.run(1, "SET lock_timeout = '2s'; DROP TABLE ow_old").map(drop)
+}
+
+fn a_detach_that_was_canceled(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE ow_whole(id int PRIMARY KEY) PARTITION BY LIST (id)")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    let (detach, backend) = ("ALTER TABLE ow_whole DETACH PARTITION ow_half", one.backend()?);
+    for (first, second) in
+        [("DROP TABLE ow_half", "TABLE ow_whole"), (&format!("{detach} FINALIZE"), "TABLE ow_half")]
+    {
+        one.run("CREATE TABLE ow_half PARTITION OF ow_whole FOR VALUES IN (1)")?;
+        two.run("BEGIN; TABLE ow_whole")?;
+        let cancel = || {
+            let pending =
+                "SELECT inhdetachpending FROM pg_inherits WHERE inhrelid = 'ow_half'::regclass";
+            until("its first step is done", Duration::from_secs(20), || {
+                Ok((a.ask(1, pending)? == "t").then_some(()))
+            })?;
+            a.run(1, &format!("SELECT pg_cancel_backend({backend})")).map(drop)
+        };
+        let outcome = while_waits(a, 1, &one, &format!("{detach} CONCURRENTLY"), cancel)?;
+        ensure!(outcome.is_err(), "it has not waited for the reader");
+        two.run("COMMIT")?;
+        follows(a, first, second)?;
+    }
+    Ok(())
+}
+
+fn one_locker_of_a_deadlock_goes_on(a: &Arena) -> Result<()> {
+    table(a, "ow_both")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    for _ in 0..5 {
+        two.run("SET deadlock_timeout = 30; BEGIN; LOCK ow_both IN SHARE UPDATE EXCLUSIVE MODE")?;
+        one.run("SET deadlock_timeout = 30; BEGIN; DELETE FROM ow_both")?;
+        let mut other = Ok(Vec::new());
+        let outcome = while_waits(a, 1, &one, "LOCK ow_both", || {
+            other = two.run("TRUNCATE ow_both");
+            Ok(two.run("ROLLBACK").map(drop)?)
+        })?;
+        ensure!(outcome.is_ok() != other.is_ok(), "{outcome:?} and {other:?}");
+        one.run("ROLLBACK")?;
+    }
+    Ok(())
+}

@@ -158,8 +158,13 @@ unsafe fn by_relation(stmt: *mut pg_sys::Node) -> bool {
             ),
             NodeTag::T_RenameStmt => {
                 let s = stmt.cast::<pg_sys::RenameStmt>();
+                // Here the parser names the domain alone, unlike in a COMMENT.
+                let kind = match (*s).renameType {
+                    ObjectType::OBJECT_DOMCONSTRAINT => ObjectType::OBJECT_DOMAIN,
+                    other => other,
+                };
                 existing((*s).relation)
-                    || object((*s).renameType, (*s).object)
+                    || object(kind, (*s).object)
                     || is_in_relation((*s).renameType)
                         && object((*s).renameType, part_of((*s).relation, (*s).subname))
             }

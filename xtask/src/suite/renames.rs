@@ -15,6 +15,7 @@ checks!("renames":
     of_a_type_that_gets_other_fields,
     of_a_value_under_an_old_snapshot,
     of_a_value_beside_a_refresh,
+    constraints_of_domains,
 );
 
 const SOON: Duration = Duration::from_secs(60);
@@ -142,4 +143,16 @@ fn of_a_type_that_gets_other_fields(a: &Arena) -> Result<()> {
     gives_up(&writer, "BEGIN; INSERT INTO rn_pairs VALUES (1, NULL)")?;
     changer.run("COMMIT")?;
     Ok(())
+}
+
+fn constraints_of_domains(a: &Arena) -> Result<()> {
+    for domain in ["rn_plain", "public.rn_qualified", "pg_temp.rn_temporary"] {
+        let session = a.on(1)?;
+        session
+            .run(&format!("CREATE DOMAIN {domain} int CONSTRAINT rn_before CHECK (VALUE > 0)"))?;
+        session.run(&format!("ALTER DOMAIN {domain} RENAME CONSTRAINT rn_before TO rn_after"))?;
+        session.run(&format!("COMMENT ON CONSTRAINT rn_after ON DOMAIN {domain} IS 'renamed'"))?;
+        session.run("DISCARD TEMP")?;
+    }
+    a.expect("SELECT count(*) FROM pg_constraint WHERE conname = 'rn_after'", "2")
 }

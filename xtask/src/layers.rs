@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 21] = [
+const ON_NEWEST: [&str; 23] = [
     "commit::",
     "schema::",
     "roles::defaults_that_end",
@@ -67,6 +67,8 @@ const ON_NEWEST: [&str; 21] = [
     "scram_keys::",
     "optimistic::",
     "value_waits::",
+    "needless_waits::",
+    "object_waits::",
     "exclusions::",
     "large_stream::schema",
     "stored_together",

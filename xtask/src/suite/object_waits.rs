@@ -23,6 +23,7 @@ checks!("object_waits":
     a_dropped_partition_leaves_its_parents_keys_alone,
     a_detach_that_was_canceled,
     one_locker_of_a_deadlock_goes_on,
+    a_locker_finds_the_grant_that_it_has_waited_for,
 );
 
 /// The second statement waits for the transaction of the first one, and both commit.
@@ -291,4 +292,19 @@ fn one_locker_of_a_deadlock_goes_on(a: &Arena) -> Result<()> {
         one.run("ROLLBACK")?;
     }
     Ok(())
+}
+
+/// Its own node frees it before the others have committed it, and there it has no lock on the table.
+fn a_locker_finds_the_grant_that_it_has_waited_for(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    table(a, "ow_raced")?;
+    (0..30).try_for_each(|_| {
+        follows(
+            a,
+            "GRANT SELECT ON ow_raced TO PUBLIC",
+            "ALTER TABLE ow_raced ENABLE ROW LEVEL SECURITY",
+        )
+    })
 }

@@ -74,12 +74,8 @@ fn exclude_lockers(mut objects: Vec<Object>, policy: Policy) {
     // One order for all nodes, which list a schema's tables each in its own.
     places
         .sort_unstable_by(|one, other| (&one.schema, &one.name).cmp(&(&other.schema, &other.name)));
-    for place in places {
-        if (callbacks().takes_values)()
-            && locker::stand_in_line(&place, ALTERS, policy) == Got::Asked
-        {
-            new_names::await_schema_changes();
-        }
+    for place in places.iter().take_while(|_| (callbacks().takes_values)()) {
+        locker::stand_in_line(place, ALTERS, policy);
     }
 }
 

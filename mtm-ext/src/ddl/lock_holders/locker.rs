@@ -145,7 +145,12 @@ fn exclude_lockers(places: &[(Place, bool)], policy: Policy) {
 pub(super) fn stand_in_line(place: &Place, strength: Strength, policy: Policy) -> Got {
     // No row has this name: those of rows are hashes of their keys in a table without it.
     let name = row_wait::hash_name(&[&place.schema[..], b"\0"].concat(), &place.name);
-    (callbacks().lock_row)(Row::whole(name), (strength, Purpose::Hold), policy)
+    let got = (callbacks().lock_row)(Row::whole(name), (strength, Purpose::Hold), policy);
+    if got == Got::Asked {
+        // No lock of the server would wait for the end of a GRANT here.
+        super::new_names::await_schema_changes();
+    }
+    got
 }
 
 /// How tables are locked, in the words for rows: which locks exclude each other is the same.

@@ -92,11 +92,9 @@ fn ask(node: Node) -> Result<Found> {
         fields.pop();
     }
     let settings = Settings::from_row(&fields).context("unexpected answer")?;
-    if !node.conninfo.contains("://") {
-        let mut replication = node.clone();
-        replication.conninfo.push_str(" replication=database");
-        replication.ask("IDENTIFY_SYSTEM", &[]).context("no connection for replication")?;
-    }
+    let mut replication = node.clone();
+    replication.conninfo = crate::sql::for_replication(&node.conninfo);
+    replication.ask("IDENTIFY_SYSTEM", &[]).context("no connection for replication")?;
     Ok(Found { node, settings, readable: more(1) })
 }
 

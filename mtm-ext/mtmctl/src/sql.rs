@@ -329,6 +329,20 @@ pub(crate) fn without_password(conninfo: &str) -> (String, Option<String>) {
     (kept, password)
 }
 
+/// The same server and database, for logical replication.
+pub(crate) fn for_replication(conninfo: &str) -> String {
+    let begin = match conninfo {
+        list if words(list).is_some() => format!("{list} "),
+        name if !name.contains("://") => {
+            format!("dbname='{}' ", name.replace('\\', r"\\").replace('\'', r"\'"))
+        }
+        uri if uri.ends_with(['?', '&']) => uri.to_owned(),
+        uri if uri.contains('?') => format!("{uri}&"),
+        uri => format!("{uri}?"),
+    };
+    begin + "replication=database"
+}
+
 /// Keywords, their values and how these are written; `None` if this is something else, such as a URI.
 fn words(conninfo: &str) -> Option<Vec<(&str, String, &str)>> {
     let mut words = Vec::new();
@@ -375,6 +389,18 @@ fn said(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_form_can_ask_for_replication() {
+        for (given, begin) in [
+            ("host=a", "host=a "),
+            ("it's", r"dbname='it\'s' "),
+            ("postgresql://a/b", "postgresql://a/b?"),
+            ("postgresql://a/b?port=1", "postgresql://a/b?port=1&"),
+        ] {
+            assert_eq!(for_replication(given), format!("{begin}replication=database"));
+        }
+    }
 
     #[test]
     fn passwords_are_taken_out() {

@@ -103,7 +103,7 @@ impl Finding {
             }
         }
         let repair = match self.for_owner() {
-            Some((owner, statement)) => given(Some(owner), statement),
+            Some((owner, statement)) => given(Some(owner), &statement),
             None => given(None, &self.repair),
         };
         let is_of_sequence =
@@ -121,13 +121,12 @@ impl Finding {
     /// constant of a domain, or plans a query of its own. And until it is given, the owner can change what its names
     /// mean.
     #[must_use]
-    pub fn for_owner(&self) -> Option<(&str, &str)> {
+    pub fn for_owner(&self) -> Option<(&str, String)> {
         let owner = self.owner.as_deref()?;
         if let Some(statement) = self.repair.strip_prefix(RUNS) {
-            // The lines of advice are comments, all but the first.
-            return (!statement.contains(['\n', '\r'])).then_some((owner, statement));
+            return Some((owner, uncommented(statement)));
         }
-        (!is_advice(&self.repair) && self.is_his()).then_some((owner, &self.repair))
+        (!is_advice(&self.repair) && self.is_his()).then(|| (owner, self.repair.clone()))
     }
 
     /// Whether an ordinary role owns it, and has the right to mend it.
@@ -658,6 +657,16 @@ mod tests {
         assert_eq!(repair("bob"), format!("{ANEW}SELECT mtm.repair_definition('bob', '{both}')"));
         assert_eq!(repair("-"), format!("{ANEW_IF_TRUSTED}{both}"));
         assert!([ANEW, LOSES, RUNS].iter().all(|advice| ALL.contains(advice)));
+    }
+
+    #[test]
+    fn a_repair_of_several_lines_has_its_owners_rights() {
+        let change = format!("{RUNS}ALTER\nIT");
+        let node = |text| {
+            definitions(vec![row(["index i", "t", text, "-", &change, "-", "bob", "-", "t"])])
+        };
+        let repair = findings(&["a", "b"].map(node), |_| 0)[0].repair_on_node();
+        assert_eq!(repair, "SELECT mtm.repair_definition('bob', 'ALTER\nIT')");
     }
 
     #[test]

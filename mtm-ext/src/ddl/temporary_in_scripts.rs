@@ -6,6 +6,7 @@
 //! outlives it in the session, nor the other way round.
 
 use super::applying::{self, Execution};
+use crate::pg::catalog::temporary_schema;
 use crate::pg::{compat, parse};
 use pgrx::pg_sys;
 use std::cell::Cell;
@@ -130,13 +131,6 @@ pub(super) fn within(wanted: bool, work: impl FnOnce()) {
     // as anything else.
     // SAFETY: a variable of this process' transaction.
     unsafe { pg_sys::MyXactFlags &= !(pg_sys::XACT_FLAGS_ACCESSEDTEMPNAMESPACE as i32) };
-}
-
-fn temporary_schema() -> pg_sys::Oid {
-    let [mut schema, mut toast] = [pg_sys::InvalidOid; 2];
-    // SAFETY: copies two variables of this process.
-    unsafe { pg_sys::GetTempNamespaceState(&raw mut schema, &raw mut toast) };
-    schema
 }
 
 /// Removes the files and buffers of temporary relations, which a transaction that is prepared

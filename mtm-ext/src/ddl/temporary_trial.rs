@@ -161,9 +161,6 @@ unsafe fn creates_object(stmt: *const pg_sys::Node) -> bool {
 
 /// Whether this session has a temporary schema, or the statement is about to make it.
 fn may_have_temporary(query: &CStr) -> bool {
-    let (mut tables, mut toast) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
-    // SAFETY: both pointers are to our variables.
-    unsafe { pg_sys::GetTempNamespaceState(&raw mut tables, &raw mut toast) };
-    tables != pg_sys::InvalidOid
+    crate::pg::catalog::temporary_schema() != pg_sys::InvalidOid
         || query.to_bytes().windows(7).any(|seven| seven.eq_ignore_ascii_case(b"pg_temp"))
 }

@@ -354,3 +354,11 @@ pub(crate) fn role_name(role: Oid) -> Vec<u8> {
     // SAFETY: raises an error for a role that is gone; otherwise returns a copy.
     unsafe { parse::bytes(pg_sys::GetUserNameFromId(role, false)) }
 }
+
+/// This session's schema for temporary objects; 0 until it has one.
+pub fn temporary_schema() -> Oid {
+    let [mut schema, mut toast] = [pg_sys::InvalidOid; 2];
+    // SAFETY: copies two variables of this process.
+    unsafe { pg_sys::GetTempNamespaceState(&raw mut schema, &raw mut toast) };
+    schema
+}

@@ -4,8 +4,8 @@
 use super::signatures::{self, Signature};
 use crate::locks::row_wait::hash_name;
 use crate::pg::callbacks::{Got, Policy, callbacks};
-use crate::pg::compat;
 use crate::pg::parse::{bytes, c_text, look_up, tag};
+use crate::pg::{catalog, compat};
 use mtm_node::lock_manager::{Purpose, Row, Strength};
 use mtm_node::reach::Reach;
 use pgrx::pg_sys::{self, NodeTag, Oid};
@@ -87,14 +87,6 @@ pub(super) fn await_schema_changes() {
     unsafe { pg_sys::AcceptInvalidationMessages() };
 }
 
-/// Then a view may be temporary without saying so.
-fn has_temporary_schema() -> bool {
-    let (mut schema, mut toast) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
-    // SAFETY: pointers to our variables.
-    unsafe { pg_sys::GetTempNamespaceState(&raw mut schema, &raw mut toast) };
-    schema != pg_sys::InvalidOid
-}
-
 /// A name in the schema of a relation.
 ///
 /// # Safety
@@ -150,7 +142,8 @@ impl Name {
                     rename if rename.subname.is_null() => beside(rename.relation, rename.newname),
                     _ => None,
                 },
-                NodeTag::T_ViewStmt if !has_temporary_schema() => {
+                // It may be temporary without saying so.
+                NodeTag::T_ViewStmt if catalog::temporary_schema() == pg_sys::InvalidOid => {
                     relation((*stmt.cast::<pg_sys::ViewStmt>()).view)
                 }
                 NodeTag::T_CreateStmt => relation((*stmt.cast::<pg_sys::CreateStmt>()).relation),

@@ -294,13 +294,15 @@ unsafe fn new_columns(alter: *mut pg_sys::AlterTableStmt, table: Oid) -> Vec<Col
             };
             // IF NOT EXISTS leaves it as it is.
             let stays = has_it(&table) || !added.insert(name.clone());
-            let all = constraints(command);
-            if stays || !all.iter().any(|one| gives_value(*one)) {
+            if stays || !gets_value(command) {
                 continue;
             }
             let merged = local_tables::family(table).into_iter().filter(has_it).collect();
             let mut not_null = false;
-            for one in all.into_iter().filter(|one| (**one).contype == ConstrType::CONSTR_NOTNULL) {
+            for one in constraints(command)
+                .into_iter()
+                .filter(|one| (**one).contype == ConstrType::CONSTR_NOTNULL)
+            {
                 (*one).contype = ConstrType::CONSTR_NULL;
                 not_null = true;
             }
@@ -310,16 +312,27 @@ unsafe fn new_columns(alter: *mut pg_sys::AlterTableStmt, table: Oid) -> Vec<Col
     columns
 }
 
-/// Whether it is a default, and more than the word NULL.
+/// Whether a new column has a default, its own or that of its type, that is more than the word NULL.
 ///
 /// # Safety
-/// A constraint of the parser.
-unsafe fn gives_value(constraint: *const pg_sys::Constraint) -> bool {
-    // SAFETY: the caller's promise; the expression is read as what its tag says.
+/// An ADD COLUMN of the parser.
+unsafe fn gets_value(command: *const pg_sys::AlterTableCmd) -> bool {
+    // SAFETY: the caller's promise; the expression is read as what its tag says. A type that is missing, as `serial`, is 0.
     unsafe {
-        let value = (*constraint).raw_expr;
-        (*constraint).contype == ConstrType::CONSTR_DEFAULT
-            && !(tag(value) == NodeTag::T_A_Const && (*value.cast::<pg_sys::A_Const>()).isnull)
+        for one in constraints(command) {
+            let value = (*one).raw_expr;
+            match (*one).contype {
+                ConstrType::CONSTR_DEFAULT => {
+                    return tag(value) != NodeTag::T_A_Const
+                        || !(*value.cast::<pg_sys::A_Const>()).isnull;
+                }
+                ConstrType::CONSTR_GENERATED => return false,
+                _ => {}
+            }
+        }
+        let name = (*(*command).def.cast::<pg_sys::ColumnDef>()).typeName;
+        let of = pg_sys::LookupTypeNameOid(core::ptr::null_mut(), name, true);
+        of.to_u32() >= pg_sys::FirstNormalObjectId && !pg_sys::get_typdefault(of).is_null()
     }
 }
 

@@ -42,6 +42,7 @@ checks!("on_the_side":
     tables_of_others_stay_common,
     types_within_types,
     no_policy_is_passed_without_functions,
+    the_default_of_a_domain_keeps_no_node_out,
     no_domain_is_passed_without_checks,
     no_constant_gets_past_anothers_domain,
     a_plain_check_of_another_keeps_nobody_out,
@@ -670,6 +671,21 @@ fn no_policy_is_passed_without_functions(a: &Arena) -> Result<()> {
     ensure!(!kept.contains("secret"), "{kept}");
     ensure!(said_since(a.cluster.node(3)?, 0, "local table ots_policy.t")? > 0, "no warning");
     Ok(())
+}
+
+fn the_default_of_a_domain_keeps_no_node_out(a: &Arena) -> Result<()> {
+    let session = owner(a, "ots_typed")?;
+    executes_on_three(a, &session, "ots_typed")?;
+    session.run(
+        "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1);
+         CREATE DOMAIN d AS text DEFAULT on_three('SELECT 1 / 0')",
+    )?;
+    without_three(
+        a,
+        "SET ROLE ots_typed; SET search_path = ots_typed; ALTER TABLE t ADD x d NOT NULL",
+    )?;
+    all_are_online(a)?;
+    a.expect("SELECT count(x) FROM ots_typed.t", "1")
 }
 
 /// Node 3 misses a statement of this role's whose function fails there, and stays out until that is mended.

@@ -245,8 +245,8 @@ fn decide_between(theirs: &Gid, worker: proc::ProcNo, blockers: &[proc::ProcNo])
         }
         let theirs_wins = judge(*theirs, ours) == Verdict::AbortHolder;
         let none_wins = guc::DEADLOCK_PREVENTION.get() == guc::Prevention::Simple;
-        let wanted = contested::of(worker);
         if theirs_wins || none_wins {
+            let wanted = contested::of(worker);
             // If others stand in between, the row may be one of theirs, and none of its client's business.
             let held =
                 wanted.map(|one| Contested { row: one.row.filter(|_| blockers.len() == 1), ..one });
@@ -258,20 +258,11 @@ fn decide_between(theirs: &Gid, worker: proc::ProcNo, blockers: &[proc::ProcNo])
         if !theirs_wins {
             // Its own origin finds the same, and its abort round cancels the worker; refusing at
             // once saves that round trip.
-            refuse_theirs(theirs, ours, wanted);
-            proc::cancel(worker);
+            refuse_apply(theirs, worker, Some(ours));
         }
         return true;
     }
     false
-}
-
-fn refuse_theirs(theirs: &Gid, ours: Gid, wanted: Option<Contested>) {
-    shmem::node(|state| {
-        if let Some(note) = state.notes.get_mut(theirs) {
-            (note.lost_to, note.lost_over) = (Some(ours), wanted);
-        }
-    });
 }
 
 /// For a transaction of another node that needs the name of a user's transaction, which `holder`

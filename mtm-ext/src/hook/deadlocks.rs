@@ -76,9 +76,10 @@ pub(super) fn follow_each(first: Vec<(usize, Search)>) {
             continue;
         }
         for blocker in blockers {
+            let is_back = reached.iter().any(|one| (one.0, one.1) == (blocker, search));
             match all.iter().find(|one| one.at == blocker) {
-                Some(proxy) => meet(search, at, proxy, &all),
-                None if reached.iter().any(|one| (one.0, one.1) == (blocker, search)) => {}
+                Some(proxy) => meet(search, at, proxy, is_back, &all),
+                None if is_back => {}
                 None => reached.push((blocker, search, Some(at))),
             }
         }
@@ -102,13 +103,17 @@ fn awaited_by(search: Search, waiter: ProcNo, all: &[Seen]) -> Option<(Search, V
     Some((search, before))
 }
 
-/// The search has come to somebody who waits for a proxy.
-fn meet(search: Search, waiter: ProcNo, proxy: &Seen, all: &[Seen]) {
+/// The search has come to somebody who waits for a proxy. It `is_back` if it has come to this node by that one.
+fn meet(search: Search, waiter: ProcNo, proxy: &Seen, is_back: bool, all: &[Seen]) {
     let mut passed = proxies::passed_by(waiter, all);
     let Some(table) = lockwait::awaited_relation(waiter).filter(|_| !passed.contains(&proxy.pid))
     else {
         return;
     };
+    // The server sees this circle whole and ends it, perhaps with another victim than ours.
+    if is_back && !proxy.proxy.is_tentative(table) && !search.has_no_victim() {
+        return;
+    }
     match shmem::row_locks(|locks| locks.met(proxy.at as usize, table, search)) {
         Met::Enough => {}
         Met::Wait(nodes, next) => send(nodes, next),

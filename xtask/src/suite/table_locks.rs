@@ -36,6 +36,7 @@ checks!("table_locks":
     locks_end_with_their_node_or_proxy,
     lockers_among_writers,
     one_name_from_two_nodes,
+    a_deadlock_has_one_victim,
 );
 
 fn commit(session: &Session) -> Result<()> {
@@ -605,5 +606,31 @@ fn a_locker_keeps_its_place_while_other_tables_are_locked(a: &Arena) -> Result<(
         ensure!(rows.is_empty(), "a later reader went first");
         Ok(())
     })??;
+    Ok(())
+}
+
+/// One server sees this circle whole, and looks for it in the same moment as the nodes do.
+fn a_deadlock_has_one_victim(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE tl_locked(id int PRIMARY KEY); CREATE TABLE tl_shown(id int PRIMARY KEY)",
+    )?;
+    let (locker, reader) = (a.on(1)?, a.on(2)?);
+    let ends = |session: &Session, sql: &str| {
+        let state = session.run(sql).err().map(|error| error.state);
+        session.run("ROLLBACK").map(|_| state)
+    };
+    for round in 0..30 {
+        locker.run("BEGIN; SET LOCAL deadlock_timeout = 20; LOCK tl_locked")?;
+        reader.run(&format!(
+            "BEGIN; SET LOCAL deadlock_timeout = {}; TABLE tl_shown",
+            20 + round % 4
+        ))?;
+        let states = std::thread::scope(|scope| {
+            let locks = scope.spawn(|| ends(&locker, "LOCK tl_shown"));
+            anyhow::Ok([ends(&reader, "TABLE tl_locked")?, locks.join().expect("no panic")?])
+        })?;
+        ensure!(states.iter().flatten().eq(["40P01"]), "round {round}: {states:?}");
+    }
     Ok(())
 }

@@ -20,6 +20,12 @@ const SOFT: u64 = u64::MAX;
 const IN_LINE: u64 = SOFT - 1;
 
 impl Search {
+    /// Whether it only looks for somebody who can go first.
+    #[must_use]
+    pub const fn has_no_victim(self) -> bool {
+        self.victim.clock >= IN_LINE
+    }
+
     /// The one that goes on behind the process with this ticket, which only stands in line.
     pub(crate) const fn in_line(self, waiter: Ticket) -> Self {
         match self.victim.clock {
@@ -284,7 +290,7 @@ impl LockManager<'_> {
         let Some(proxy) = self.proxy(at) else { return Met::Enough };
         let locker = proxy.locker.ticket;
         if proxy.is_tentative(table) {
-            if search.victim.clock < IN_LINE {
+            if !search.has_no_victim() {
                 return Met::Enough;
             }
             if search.victim == (Ticket { clock: SOFT, ..locker }) {

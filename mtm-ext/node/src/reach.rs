@@ -10,6 +10,8 @@ pub struct Reach {
     /// Tables of which it is only rows with one of the `keys`.
     by_key: u64,
     keys: [u64; 4],
+    /// Tables of which it is the locks of rows.
+    locks: u64,
 }
 
 /// The place of a number in a set: its word if there are four, and its bit.
@@ -26,9 +28,9 @@ pub fn of_bytes(key: &[u8]) -> u64 {
 
 impl Reach {
     /// No row.
-    pub const NONE: Self = Self { whole: 0, by_key: 0, keys: [0; 4] };
+    pub const NONE: Self = Self { whole: 0, by_key: 0, keys: [0; 4], locks: 0 };
     /// All rows of all tables.
-    pub const ALL: Self = Self::of_tables(u64::MAX);
+    pub const ALL: Self = Self { whole: u64::MAX, locks: u64::MAX, ..Self::NONE };
 
     /// The set with this table.
     #[must_use]
@@ -47,7 +49,13 @@ impl Reach {
     pub const fn of_key(table: u32, key: u64) -> Self {
         let (mut keys, (word, bit)) = ([0; 4], place(key));
         keys[word] = bit;
-        Self { whole: 0, by_key: Self::table(table), keys }
+        Self { by_key: Self::table(table), keys, ..Self::NONE }
+    }
+
+    /// The locks of rows in a set of tables: a transaction has some, or a statement would not wait for them.
+    #[must_use]
+    pub const fn of_locks(locks: u64) -> Self {
+        Self { locks, ..Self::NONE }
     }
 
     /// The rows of both.
@@ -57,6 +65,7 @@ impl Reach {
             whole: self.whole | other.whole,
             by_key: self.by_key | other.by_key,
             keys: core::array::from_fn(|word| self.keys[word] | other.keys[word]),
+            locks: self.locks | other.locks,
         }
     }
 
@@ -65,6 +74,7 @@ impl Reach {
     pub fn meets(self, other: Self) -> bool {
         self.whole & (other.whole | other.by_key) != 0
             || self.by_key & other.whole != 0
+            || self.locks & other.locks != 0
             || self.by_key & other.by_key != 0
                 && self.keys.iter().zip(other.keys).any(|(mine, theirs)| mine & theirs != 0)
     }
@@ -73,6 +83,14 @@ impl Reach {
 #[cfg(test)]
 mod tests {
     use super::Reach;
+
+    #[test]
+    fn locks_keep_no_reader_waiting() {
+        let [one, other] = [1, 2].map(Reach::table);
+        let locker = Reach::NONE.with(Reach::of_locks(one));
+        assert!(locker.meets(Reach::of_locks(one)) && locker.meets(Reach::ALL));
+        assert!(!locker.meets(Reach::of_tables(one).with(Reach::of_locks(other))));
+    }
     use proptest::prelude::*;
 
     /// Tables, each whole or with a key.

@@ -23,6 +23,7 @@ use super::target::Target;
 use super::{change, error, function_rights, function_timeout, keyless_scan, keys, truncate};
 use crate::pg::memory::memory_context;
 use crate::pg::rights::User;
+use crate::pg::xact;
 use crate::rows::function_rights::Settings;
 use crate::transaction::prepared::Work;
 
@@ -31,6 +32,9 @@ const OPEN_MAX: usize = 32;
 /// How many new rows of one table are stored together at most, and from how many on that is worth it.
 const BATCH_MAX: usize = 256;
 const BATCH_MIN: usize = 4;
+/// Tables are locked as on the origin. With more a commit would wait for somebody who may be waiting for it.
+const WRITES: pg_sys::LOCKMODE = pg_sys::RowExclusiveLock.cast_signed();
+const LOCKS_ROWS: pg_sys::LOCKMODE = pg_sys::RowShareLock.cast_signed();
 
 /// Applies blobs of row messages, one transaction after the other.
 ///
@@ -294,9 +298,9 @@ impl Applier {
         function_rights::release_locks();
     }
 
-    /// Which rows the transaction has changed, unless it has changed the schema.
+    /// Which rows the transaction has changed or locked, unless it has changed the schema.
     pub fn reach(&self) -> mtm_node::reach::Reach {
-        self.changed.reach(&crate::pg::xact::row_locked_relations())
+        self.changed.reach(&xact::row_locked_relations(), &xact::row_shared_relations())
     }
 
     /// What the transaction does to a user's two-phase transaction, if it came with the rows.
@@ -333,7 +337,7 @@ impl Applier {
         if rest.len() < BATCH_MIN || !takes_batches {
             return rest.iter().for_each(|new| self.insert(table, new));
         }
-        let mut open = self.row_begins(table);
+        let mut open = self.row_begins(table, WRITES);
         let mut slots = open.batch(rest.len());
         // SAFETY: as COPY FROM does, on an open table of this transaction; the slots are its own.
         unsafe {
@@ -350,7 +354,7 @@ impl Applier {
     }
 
     fn insert(&mut self, table: u32, new: &Tuple<'_>) {
-        let open = self.row_begins(table);
+        let open = self.row_begins(table, WRITES);
         // SAFETY: as PostgreSQL's own apply worker does, on an open table of this transaction.
         unsafe {
             self.store(&open, table, new, None, open.remote);
@@ -361,7 +365,7 @@ impl Applier {
     }
 
     fn update(&mut self, table: u32, old: Option<Old<'_>>, new: &Tuple<'_>) {
-        let mut open = self.row_begins(table);
+        let mut open = self.row_begins(table, WRITES);
         // An old row or key means that the key may change.
         let strength = if old.is_some() { Strength::Update } else { Strength::NoKeyUpdate };
         // SAFETY: as `insert`.
@@ -381,7 +385,7 @@ impl Applier {
     }
 
     fn delete(&mut self, table: u32, old: Old<'_>, moves: bool) {
-        let mut open = self.row_begins(table);
+        let mut open = self.row_begins(table, WRITES);
         // SAFETY: as `insert`.
         unsafe {
             self.store_wanted(&mut open, table, Some(old), None);
@@ -398,7 +402,7 @@ impl Applier {
 
     /// Locks a row as its origin has, until the transaction ends.
     fn lock(&mut self, table: u32, strength: Strength, old: Old<'_>) {
-        let mut open = self.row_begins(table);
+        let mut open = self.row_begins(table, LOCKS_ROWS);
         // SAFETY: as `insert`.
         unsafe {
             self.store_wanted(&mut open, table, Some(old), None);
@@ -637,7 +641,7 @@ impl Applier {
     }
 
     /// Opens the table of the next row, or takes it as it is open.
-    fn row_begins(&mut self, table: u32) -> Box<Open> {
+    fn row_begins(&mut self, table: u32, lock: pg_sys::LOCKMODE) -> Box<Open> {
         // SAFETY: inside a transaction, as the caller of `apply` promises.
         unsafe {
             if !core::mem::replace(&mut self.snapshot, true) {
@@ -645,7 +649,11 @@ impl Applier {
             }
             range_functions::free();
             let user = User::current();
-            let at = self.open.iter().position(|(number, _)| *number == table);
+            let mut at = self.open.iter().position(|(number, _)| *number == table);
+            if let Some(at) = at.take_if(|at| self.open[*at].1.lock < lock) {
+                // It may have got indexes or foreign keys meanwhile.
+                self.open.swap_remove(at).1.close();
+            }
             let mut open = match at {
                 Some(at) => {
                     let mut open = self.open.swap_remove(at).1;
@@ -656,7 +664,6 @@ impl Applier {
                     if self.open.len() >= OPEN_MAX {
                         self.close_tables();
                     }
-                    let lock = pg_sys::RowExclusiveLock as i32;
                     let rel = self.open_relation(table, lock);
                     if self.failing.contains(&self.described[table as usize]) {
                         self.leave_path();
@@ -678,7 +685,7 @@ impl Applier {
                     }
                     let settings = self.act_for(rel, calls);
                     let target = &self.targets[&self.described[table as usize]];
-                    let mut open = Open::new(rel, target, checked);
+                    let mut open = Open::new(rel, lock, target, checked);
                     // It has computed what is constant in indexes, and the row is to be read under our settings.
                     open.settings = settings.map(|before| {
                         before.restore();

@@ -110,11 +110,26 @@ impl Changed {
         self.reach = self.reach.with(Reach::of_tables(Reach::table(table.to_u32())));
     }
 
-    /// All of it, in a transaction that has locked these tables for writing.
-    pub(super) fn reach(&self, locked: &[Oid]) -> Reach {
-        let others = locked.iter().filter(|table| !self.tables.contains(table));
-        self.reach
-            .with(Reach::of_tables(others.fold(0, |all, table| all | Reach::table(table.to_u32()))))
+    /// All of it, in a transaction that has locked these tables for writing, and rows of those.
+    pub(super) fn reach(&self, written: &[Oid], locked: &[Oid]) -> Reach {
+        let add = |all, table: &Oid| all | Reach::table(table.to_u32());
+        let others = written.iter().filter(|table| !self.tables.contains(table)).fold(0, add);
+        self.reach.with(Reach::of_tables(others)).with(Reach::of_locks(locked.iter().fold(0, add)))
+    }
+}
+
+/// What a query of these tables waits for. With NOWAIT or SKIP LOCKED it must meet no lock of an acknowledged transaction.
+///
+/// # Safety
+/// As [`read_by`].
+pub(crate) unsafe fn awaited_by(query: &pg_sys::QueryDesc, tables: u64) -> Reach {
+    // SAFETY: the caller's promise; the list holds what it is said to.
+    unsafe {
+        let mut marks = elements::<pg_sys::PlanRowMark>((*query.plannedstmt).rowMarks).into_iter();
+        match marks.all(|mark| (*mark).waitPolicy == pg_sys::LockWaitPolicy::LockWaitBlock) {
+            true => read_by(query).unwrap_or_else(|| Reach::of_tables(tables)),
+            false => Reach::of_tables(tables).with(Reach::of_locks(tables)),
+        }
     }
 }
 
@@ -122,7 +137,7 @@ impl Changed {
 ///
 /// # Safety
 /// A query that is about to begin, whose tables are locked.
-pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Option<Reach> {
+unsafe fn read_by(query: &pg_sys::QueryDesc) -> Option<Reach> {
     // SAFETY: the caller's promise.
     unsafe {
         let (relid, conditions) = only_scan(query)?;
@@ -162,12 +177,8 @@ unsafe fn only_scan(query: &pg_sys::QueryDesc) -> Option<(Oid, Vec<*mut pg_sys::
         if !statement.subplans.is_null() || statement.commandType == pg_sys::CmdType::CMD_INSERT {
             return None;
         }
-        // Checks of a domain may read with the same snapshot. And who does not wait for a lock must not meet one of a
-        // transaction that is acknowledged; rows that are only locked are not noted.
-        let waits = |mark: *mut pg_sys::PlanRowMark| {
-            (*mark).waitPolicy == pg_sys::LockWaitPolicy::LockWaitBlock
-        };
-        if !statement.invalItems.is_null() || !elements(statement.rowMarks).into_iter().all(waits) {
+        // Checks of a domain may read with the same snapshot.
+        if !statement.invalItems.is_null() {
             return None;
         }
         let mut plan = statement.planTree;

@@ -14,6 +14,8 @@ use crate::rows::function_rights::Settings;
 /// opened it. After an ERROR it is forgotten: the transaction's abort frees what it holds.
 pub(super) struct Open {
     pub(super) rel: pg_sys::Relation,
+    /// How it is locked.
+    pub(super) lock: pg_sys::LOCKMODE,
     pub(super) estate: *mut pg_sys::EState,
     pub(super) relinfo: *mut pg_sys::ResultRelInfo,
     /// The row as it came.
@@ -51,7 +53,12 @@ impl Open {
     /// Inside a transaction; `rel` is open and locked, and is closed by [`Self::close`].
     ///
     /// With `checked`, its rows need no checks at the end.
-    pub(super) unsafe fn new(rel: pg_sys::Relation, target: &Target, checked: bool) -> Box<Self> {
+    pub(super) unsafe fn new(
+        rel: pg_sys::Relation,
+        lock: pg_sys::LOCKMODE,
+        target: &Target,
+        checked: bool,
+    ) -> Box<Self> {
         // SAFETY: as PostgreSQL's own apply worker does; all memory is the transaction's.
         unsafe {
             let context = memory_context(pg_sys::TopTransactionContext, c"mtm apply table");
@@ -80,6 +87,7 @@ impl Open {
             pg_sys::MemoryContextSwitchTo(before);
             Box::new(Self {
                 rel,
+                lock,
                 estate,
                 relinfo,
                 remote,

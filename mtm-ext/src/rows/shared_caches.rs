@@ -143,7 +143,7 @@ pub(crate) fn do_without_differences(does: bool) -> bool {
 /// Before the indexes of a table are opened for rows. One that somebody's cursor keeps open outlasts all else.
 ///
 /// # Safety
-/// The table is open, and locked for writing.
+/// The table is open.
 pub(super) unsafe fn refresh(table: pg_sys::Relation) {
     // SAFETY: the caller's promise; the list is a copy, and an index is locked as its table is about to lock it.
     unsafe {

@@ -55,8 +55,8 @@ fn owners(structure: &Structure) -> Vec<u8> {
 pub(super) fn check(message: &[u8], is_committed: bool) {
     for theirs in signatures::decode(message).unwrap_or_else(|e| error::malformed(&e)) {
         let Signature { schema, name, structure, .. } = &theirs;
-        // SAFETY: inside the transaction that applies the rows, which take the same lock.
-        let table = unsafe { target::find_named(schema, name, pg_sys::RowExclusiveLock as i32) };
+        // SAFETY: inside the transaction that applies the rows, which take this lock or a stronger one.
+        let table = unsafe { target::find_named(schema, name, pg_sys::RowShareLock as i32) };
         let refuse = |detail| error::changed_meanwhile(&error::qualified(schema, name), detail);
         match (table != pg_sys::InvalidOid).then(|| Structure::of_locked(table)) {
             Some(here) if is_committed => here.require(structure, schema, name),

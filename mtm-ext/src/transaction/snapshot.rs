@@ -140,8 +140,9 @@ unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) -> bool {
         let keeps = statement_hooks::keeps_its_snapshot() && (*desc).crosscheck_snapshot.is_null();
         before((*desc).snapshot, keeps, || {
             match if shares_its_snapshot(desc) { ALL } else { tables_of((*desc).plannedstmt) } {
-                tables @ (0 | ALL) => Reach::of_tables(tables),
-                tables => keys::read_by(&*desc).unwrap_or_else(|| Reach::of_tables(tables)),
+                0 => Reach::NONE,
+                ALL => Reach::ALL,
+                tables => keys::awaited_by(&*desc, tables),
             }
         }) && !names_functions((*desc).plannedstmt)
     }

@@ -25,6 +25,7 @@ checks!("fresh_reads":
     commits_of_prepared_transactions,
     validated_constraints,
     locks_without_waiting,
+    locks_of_an_acknowledged_commit_are_free,
     cursors,
     explained_queries,
     tables_from_queries,
@@ -513,4 +514,26 @@ fn nobody_waits_for_paused_commits(a: &Arena) -> Result<()> {
         }
     }
     anyhow::bail!("readers are answered when commits go on")
+}
+
+fn locks_of_an_acknowledged_commit_are_free(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE fr_job(id int PRIMARY KEY); INSERT INTO fr_job VALUES (1);
+         CREATE TABLE fr_step(id serial PRIMARY KEY, job int REFERENCES fr_job)",
+    )?;
+    let (writer, taker) = (a.on(1)?, a.on(2)?);
+    // So many rows are prepared on a peer, which takes longer to end.
+    let writes =
+        |job| format!("INSERT INTO fr_step(job) SELECT {job} FROM generate_series(1, 500)");
+    for sql in [writes("1"), format!("SELECT FROM fr_job FOR SHARE; {}", writes("NULL"))] {
+        for _ in 0..ROUNDS {
+            writer.run(&sql)?;
+            ensure!(
+                taker.run("TABLE fr_job FOR UPDATE SKIP LOCKED")?.len() == 1,
+                "skipped after {sql}"
+            );
+        }
+    }
+    Ok(())
 }

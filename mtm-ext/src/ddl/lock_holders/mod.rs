@@ -102,7 +102,8 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
         tables.all.iter().filter(|one| nowait || one.mode < pg_sys::ShareLock.cast_signed());
     let passed = passed.fold(0, |all, table| all | Reach::table(table.oid.to_u32()));
     if passed != 0 {
-        (callbacks().await_promised)(Reach::of_tables(passed), &mut || (), None);
+        let rows = Reach::of_tables(passed).with(Reach::of_locks(passed));
+        (callbacks().await_promised)(rows, &mut || (), None);
     }
     // What is done CONCURRENTLY takes its locks on each node itself.
     if locker::is_on() && !tables.are_beside_writers {

@@ -26,7 +26,7 @@ fn holds_any(kind: pg_sys::LockTagType::Type) -> bool {
 /// User relations of this database on which the transaction holds the lock that INSERT, UPDATE,
 /// DELETE, MERGE and COPY FROM take, whoever issued them. `write_locks` sees that it stays.
 pub fn row_locked_relations() -> Vec<pg_sys::Oid> {
-    let mut relations = with_row_locks();
+    let mut relations = with_locks(pg_sys::RowExclusiveLock);
     relations.retain(|relation| relation.to_u32() >= pg_sys::FirstNormalObjectId);
     relations.sort_unstable_by_key(|relation| relation.to_u32());
     relations.dedup();
@@ -41,7 +41,7 @@ pub fn try_lock_for_reading(relation: pg_sys::Oid) -> bool {
 
 /// Whether it holds that lock on this relation, which may be a catalog.
 pub fn has_row_lock(relation: pg_sys::Oid) -> bool {
-    with_row_locks().contains(&relation)
+    with_locks(pg_sys::RowExclusiveLock).contains(&relation)
 }
 
 /// How often it has taken that lock on a relation, on which it holds this lock or a stronger one.
@@ -90,11 +90,16 @@ fn take_for(tag: &pg_sys::LOCKTAG, mode: u32, owner: pg_sys::ResourceOwner) {
     }
 }
 
-fn with_row_locks() -> Vec<pg_sys::Oid> {
-    let mut relations = Vec::new();
+/// Relations of which it may have locked rows: by a query, or as parents of foreign keys.
+pub fn row_shared_relations() -> Vec<pg_sys::Oid> {
+    with_locks(pg_sys::RowShareLock)
+}
+
+fn with_locks(mode: u32) -> Vec<pg_sys::Oid> {
     // Others may move our fast-path locks to the main table, never back: look in that order.
-    fast_path_row_locks(&mut relations);
-    main_locks(pg_sys::RowExclusiveLock, &mut relations);
+    let fast = fast_path_locks().into_iter().filter(|(_, modes)| modes & 1 << (mode - 1) != 0);
+    let mut relations = fast.map(|(relation, _)| relation).collect();
+    main_locks(mode, &mut relations);
     relations
 }
 
@@ -128,12 +133,6 @@ pub(super) fn exclusive_catalogs() -> Vec<(pg_sys::LOCKTAG, pg_sys::Oid)> {
         }
     });
     found
-}
-
-fn fast_path_row_locks(relations: &mut Vec<pg_sys::Oid>) {
-    let locks = fast_path_locks().into_iter();
-    let of_rows = locks.filter(|(_, modes)| modes & 1 << (pg_sys::RowExclusiveLock - 1) != 0);
-    relations.extend(of_rows.map(|(relation, _)| relation));
 }
 
 /// Relations on which this process has locks outside of the main table, with their modes.

@@ -10,6 +10,7 @@ mod check_options;
 pub mod copied_rows;
 mod entries;
 mod hashes;
+mod moved_rows;
 mod new_rows;
 mod optimistic;
 mod row_names;
@@ -295,12 +296,12 @@ unsafe fn lock_changed(
             changed_values::expect(state, target);
         }
         if let Some(change) = change {
-            change.finish(state);
+            change.finish();
         }
     }
 }
 
-/// A MERGE or an ON CONFLICT updates or deletes this row: its conditions and the policies say so.
+/// The server has decided to update or delete this row: for a MERGE, an ON CONFLICT, or since it moves.
 ///
 /// # Safety
 /// The plan below `state` is watched, and has read the row from this table.

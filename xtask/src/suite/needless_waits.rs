@@ -3,9 +3,13 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::on_the_side::owner;
 use super::row_waits::{table, while_waits};
+use super::value_waits::fails;
 use crate::session::Session;
-use anyhow::{Result, ensure};
+use crate::wait::until;
+use anyhow::Result;
+use std::time::Duration;
 
 checks!("needless_waits":
     a_deleted_row_leaves_its_key_free,
@@ -14,6 +18,8 @@ checks!("needless_waits":
     do_nothing_keeps_no_value_while_it_waits,
     an_upsert_frees_a_row_that_it_does_not_meet,
     an_upsert_that_changes_nothing_only_locks,
+    who_only_locks_rows_commits_beside_a_new_index,
+    who_waits_to_change_a_key_has_no_weaker_lock,
 );
 
 /// A session on node 1 that may not wait, and one in a transaction on node 2.
@@ -22,12 +28,6 @@ fn sessions(a: &Arena) -> Result<(Session, Session)> {
     one.run("SET lock_timeout = '500ms'")?;
     two.run("BEGIN")?;
     Ok((one, two))
-}
-
-fn fails(session: &Session, sql: &str, state: &str) -> Result<()> {
-    let outcome = session.run(sql);
-    ensure!(outcome.as_ref().is_err_and(|error| error.state == state), "{sql}: {outcome:?}");
-    Ok(())
 }
 
 fn a_deleted_row_leaves_its_key_free(a: &Arena) -> Result<()> {
@@ -106,4 +106,37 @@ fn an_upsert_that_changes_nothing_only_locks(a: &Arena) -> Result<()> {
     fails(&one, "TABLE nw_same FOR SHARE NOWAIT", "55P03")?;
     two.run(&format!("{insert} UPDATE SET v = 1 WHERE nw_same.v = 0"))?;
     fails(&one, &format!("{insert} NOTHING"), "55P03")
+}
+
+/// With a domain the table's structure is compared, too.
+fn who_only_locks_rows_commits_beside_a_new_index(a: &Arena) -> Result<()> {
+    let one = owner(a, "nw_builder")?;
+    one.run(
+        "CREATE DOMAIN d AS int; CREATE TABLE held(id d PRIMARY KEY, v int); INSERT INTO held VALUES (1, 0);
+         CREATE TABLE log(id int PRIMARY KEY)",
+    )?;
+    one.run("BEGIN; CREATE INDEX ON held(v)")?;
+    let two = a.on(2)?;
+    two.run("SET lock_timeout = '10s'; SET ROLE nw_builder; SET search_path = nw_builder")?;
+    two.run("SELECT FROM held FOR UPDATE; INSERT INTO log VALUES (1)")?;
+    one.run("COMMIT")?;
+    two.run("SELECT FROM held FOR UPDATE; UPDATE held SET v = 1")?;
+    a.expect("SET enable_seqscan = off; SELECT id FROM nw_builder.held WHERE v = 1", "1")
+}
+
+fn who_waits_to_change_a_key_has_no_weaker_lock(a: &Arena) -> Result<()> {
+    table(a, "nw_rekeyed")?;
+    let (refers, undone, waits) = (a.on(1)?, a.on(1)?, a.on(1)?);
+    refers.run("BEGIN; SELECT FROM nw_rekeyed WHERE id = 1 FOR KEY SHARE")?;
+    undone.run("BEGIN; UPDATE nw_rekeyed SET v = 1 WHERE id = 1")?;
+    let (waiter, holder) = (waits.backend()?, refers.backend()?);
+    let is_behind = format!("SELECT {holder} = ANY (pg_blocking_pids({waiter}))");
+    while_waits(a, 1, &waits, "UPDATE nw_rekeyed SET id = 20 WHERE id = 1", || {
+        undone.run("ROLLBACK")?;
+        until("it waits for the key", Duration::from_secs(20), || {
+            Ok((a.ask(1, &is_behind)? == "t").then_some(()))
+        })?;
+        Ok(refers.run("UPDATE nw_rekeyed SET v = 2 WHERE id = 1; COMMIT").map(drop)?)
+    })??;
+    a.expect("SELECT v FROM nw_rekeyed WHERE id = 20", "2")
 }

@@ -4,9 +4,10 @@ use super::arena::Arena;
 use super::checks;
 use super::on_the_side::owner;
 use super::row_waits::{table, while_waits};
+use super::value_waits::follows;
 use crate::cluster::Kind;
 use crate::wait::until;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use std::time::Duration;
 
 checks!("object_waits":
@@ -25,15 +26,6 @@ checks!("object_waits":
     one_locker_of_a_deadlock_goes_on,
     a_locker_finds_the_grant_that_it_has_waited_for,
 );
-
-/// The second statement waits for the transaction of the first one, and both commit.
-fn follows(a: &Arena, first: &str, second: &str) -> Result<()> {
-    let (one, two) = (a.on(1)?, a.on(2)?);
-    one.run(&format!("BEGIN; {first}"))?;
-    two.run("BEGIN")?;
-    let outcome = while_waits(a, 2, &two, second, || Ok(one.run("COMMIT").map(drop)?))?;
-    outcome.and_then(|_| two.run("COMMIT")).map(drop).with_context(|| format!("{first}; {second}"))
-}
 
 fn refreshes_follow_each_other(a: &Arena) -> Result<()> {
     table(a, "ow_base")?;

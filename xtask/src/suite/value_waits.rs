@@ -4,7 +4,8 @@
 use super::arena::{Arena, flat};
 use super::checks;
 use super::row_waits::{FEW_PLACES, while_waits};
-use anyhow::{Result, ensure};
+use crate::session::Session;
+use anyhow::{Context, Result, ensure};
 
 checks!("value_waits":
     a_moved_row_is_not_taken_for_deleted,
@@ -18,6 +19,8 @@ checks!("value_waits":
     values_of_upserts_and_generated_columns,
     values_of_one_partitions_index,
     values_from_the_newest_version,
+    values_after_a_wait_on_the_same_node,
+    values_of_rows_that_move_unforeseen,
     merge_waits_for_what_it_changes_only,
     an_upsert_has_all_generated_columns,
     rows_of_an_unlogged_partition,
@@ -42,6 +45,21 @@ pub(super) fn after(a: &Arena, first: &str, second: &str) -> Result<String> {
     let outcome = while_waits(a, 2, &two, second, || Ok(one.run("COMMIT").map(drop)?))?;
     two.run("ROLLBACK")?;
     Ok(outcome.map_or_else(|error| error.state, |rows| flat(&rows)))
+}
+
+pub(super) fn fails(session: &Session, sql: &str, state: &str) -> Result<()> {
+    let outcome = session.run(sql);
+    ensure!(outcome.as_ref().is_err_and(|error| error.state == state), "{sql}: {outcome:?}");
+    Ok(())
+}
+
+/// The second statement waits for the transaction of the first one, and both commit.
+pub(super) fn follows(a: &Arena, first: &str, second: &str) -> Result<()> {
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run(&format!("BEGIN; {first}"))?;
+    two.run("BEGIN")?;
+    let outcome = while_waits(a, 2, &two, second, || Ok(one.run("COMMIT").map(drop)?))?;
+    outcome.and_then(|_| two.run("COMMIT")).map(drop).with_context(|| format!("{first}; {second}"))
 }
 
 /// Each second statement waits for the first one, and finds its value taken.
@@ -499,4 +517,48 @@ fn a_row_that_is_only_locked_keeps_no_insert_waiting(a: &Arena) -> Result<()> {
         passes(a, lock, &caught)?;
     }
     Ok(())
+}
+
+fn values_after_a_wait_on_the_same_node(a: &Arena) -> Result<()> {
+    partitioned(a, "vw_behind", ", PRIMARY KEY (id)")?;
+    let (before, writer, late) = (a.on(1)?, a.on(1)?, a.on(2)?);
+    late.run("SET lock_timeout = 50")?;
+    let mut unasked = Vec::new();
+    // From 100 on the row moves. The version that has been waited for tells where to.
+    for (id, end, step, gets) in [
+        (1, "ROLLBACK", 10, 11),
+        (2, "ROLLBACK", 100, 102),
+        (3, "COMMIT", 10, 63),
+        (4, "COMMIT", 50, 104),
+    ] {
+        before.run(&format!("BEGIN; UPDATE vw_behind SET v = 50 WHERE id = {id}"))?;
+        let update = format!("BEGIN; UPDATE vw_behind SET id = id + v + {step} WHERE id = {id}");
+        while_waits(a, 1, &writer, &update, || Ok(before.run(end).map(drop)?))??;
+        let insert = format!("BEGIN; INSERT INTO vw_behind VALUES ({gets})");
+        unasked.extend(fails(&late, &insert, "55P03").err().map(|error| error.to_string()));
+        late.run("ROLLBACK")?;
+        writer.run("COMMIT")?;
+    }
+    ensure!(unasked.is_empty(), "{unasked:?}");
+    Ok(())
+}
+
+/// No statement here sets a unique column.
+fn values_of_rows_that_move_unforeseen(a: &Arena) -> Result<()> {
+    partitioned(a, "vw_sent", "")?;
+    a.run(
+        1,
+        "UPDATE vw_sent SET v = id; ALTER TABLE vw_sent_low ADD PRIMARY KEY (v);
+         ALTER TABLE vw_sent_high ADD PRIMARY KEY (v)",
+    )?;
+    let moves = |id| format!("UPDATE vw_sent SET id = 150 WHERE id = {id}");
+    are_duplicates(a, &[(&moves(1), "INSERT INTO vw_sent VALUES (160, 1)")])?;
+    follows(a, "SELECT FROM vw_sent WHERE id = 2 FOR KEY SHARE", &moves(2))?;
+    a.run(
+        1,
+        "CREATE FUNCTION vw_send() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN new.id = 170; RETURN new; END';
+         CREATE TRIGGER send BEFORE UPDATE ON vw_sent_low FOR EACH ROW EXECUTE FUNCTION vw_send()",
+    )?;
+    let sent = "UPDATE vw_sent SET id = id WHERE id = 3";
+    are_duplicates(a, &[("INSERT INTO vw_sent VALUES (160, 3)", sent)])
 }

@@ -1,10 +1,12 @@
 //! Values of unique indexes that an UPDATE or a MERGE gives to rows: they are asked for as those of an INSERT.
 //!
-//! A row that moves has to be expected in its new partition. Nothing of a statement is computed twice to find that: the
-//! plan of an UPDATE has the new values, and the projections of a MERGE's actions hand their rows over.
+//! Nothing of a statement is computed twice for that: the plan of an UPDATE has the new values, and the projections of a
+//! MERGE's actions hand their rows over.
 
 use super::new_rows::{self, Source};
-use super::{Policy, Purpose, Strength, check_options, compat, hidden, lock_at, with_watched};
+use super::{
+    Policy, Purpose, Strength, check_options, compat, hidden, lock_at, moved_rows, with_watched,
+};
 use crate::locks::shared_rows;
 use crate::pg::parse::elements;
 use crate::pg::xact;
@@ -18,12 +20,10 @@ type Evaluate = unsafe extern "C-unwind" fn(
     *mut bool,
 ) -> pg_sys::Datum;
 
-/// An action of a MERGE that makes rows.
+/// An action of a MERGE that inserts rows.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Action {
     state: *mut pg_sys::MergeActionState,
-    /// The table whose rows it updates.
-    info: *mut pg_sys::ResultRelInfo,
     /// The server's own function for its projection.
     next: pg_sys::ExprStateEvalFunc,
 }
@@ -131,6 +131,7 @@ pub(super) unsafe fn expect(
     unsafe {
         let plan = (*state).ps.lefttree;
         with_watched(plan, |watched| watched.changing = info);
+        moved_rows::watch(state, info);
         if has_before_triggers(info) || slots(plan, state, info).is_some() {
             check_options::add(state, info, WCOKind::WCO_RLS_UPDATE_CHECK);
         }
@@ -148,16 +149,17 @@ pub(super) unsafe fn lock(
 ) {
     // SAFETY: the caller's promise; the old row's slot knows its place. The set goes with the memory of this row.
     unsafe {
-        let Some(old) = replaced_row(state, info) else { return };
-        let relation = (*info).ri_RelationDesc;
+        let (old, relation) = (replaced_row(state, info), (*info).ri_RelationDesc);
+        let keeps_keys = || are_same(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new]);
+        if !is_newest(info, old, keeps_keys) {
+            return;
+        }
         if new_rows::has_condition(state) {
             // So far it was only held.
             super::lock_merged(state, info, old, true);
         }
         // What foreign keys refer to may have been changed by a trigger, and not by the statement.
-        if has_before_triggers(info)
-            && !are_same(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new])
-        {
+        if has_before_triggers(info) && !keeps_keys() {
             let place = pg_sys::Datum::from(&raw mut (*old).tts_tid);
             let how = || (Strength::Update, Purpose::Change);
             lock_at((*state).ps.lefttree, relation, place, how, Policy::Wait);
@@ -166,42 +168,68 @@ pub(super) unsafe fn lock(
     }
 }
 
-/// The row whose new version is about to be stored; `None` if somebody else has replaced it meanwhile.
+/// The row whose new version is about to be stored.
 ///
 /// # Safety
 /// `state` checks that version for this table.
-unsafe fn replaced_row(
+pub(super) unsafe fn replaced_row(
     state: *mut pg_sys::ModifyTableState,
     info: *mut pg_sys::ResultRelInfo,
-) -> Option<*mut pg_sys::TupleTableSlot> {
+) -> *mut pg_sys::TupleTableSlot {
     // SAFETY: the caller's promise. For ON CONFLICT and for triggers the server has locked the newest version, and keeps
     // it in these slots; otherwise it has the one that it has read.
     unsafe {
         if (*state).operation == CmdType::CMD_INSERT {
-            Some((*(*info).ri_onConflict).oc_Existing)
+            (*(*info).ri_onConflict).oc_Existing
         } else if has_before_triggers(info) {
-            Some((*info).ri_TrigOldSlot)
+            (*info).ri_TrigOldSlot
         } else {
-            Some((*info).ri_oldTupleSlot).filter(|old| is_newest(info, *old))
+            (*info).ri_oldTupleSlot
         }
     }
 }
 
 /// Whether nobody has replaced or deleted a row. Otherwise the server makes another new one, or none, and nothing
-/// may fail for this one.
+/// may fail for this one. Who is changing it is waited for: after his rollback the server would store this one unchecked.
 ///
 /// # Safety
-/// The slot has a row of the open table.
-unsafe fn is_newest(info: *mut pg_sys::ResultRelInfo, row: *mut pg_sys::TupleTableSlot) -> bool {
+/// It is the table's [`replaced_row`].
+pub(super) unsafe fn is_newest(
+    info: *mut pg_sys::ResultRelInfo,
+    row: *mut pg_sys::TupleTableSlot,
+    keeps_keys: impl Fn() -> bool,
+) -> bool {
     let mut dirty = xact::dirty_snapshot();
     // SAFETY: the caller's promise.
     unsafe {
+        // The server has locked those in other slots.
+        if row != (*info).ri_oldTupleSlot {
+            return true;
+        }
         let (table, mut place) = ((*info).ri_RelationDesc, (*row).tts_tid);
         let slot = pg_sys::table_slot_create(table, core::ptr::null_mut());
         let is_there =
             pg_sys::table_tuple_fetch_row_version(table, &raw mut place, &raw mut dirty, slot);
+        // In the server's own line for the row.
+        let mut stays = || {
+            pg_sys::table_tuple_lock(
+                table,
+                &raw mut place,
+                &raw mut pg_sys::SnapshotAnyData,
+                slot,
+                pg_sys::GetCurrentCommandId(false),
+                match keeps_keys() {
+                    true => pg_sys::LockTupleMode::LockTupleNoKeyExclusive,
+                    false => pg_sys::LockTupleMode::LockTupleExclusive,
+                },
+                pg_sys::LockWaitPolicy::LockWaitBlock,
+                0,
+                &mut pg_sys::TM_FailureData::default(),
+            ) == pg_sys::TM_Result::TM_Ok
+        };
+        let is_newest = is_there && (dirty.xmax == pg_sys::InvalidTransactionId || stays());
         pg_sys::ExecDropSingleTupleTableSlot(slot);
-        is_there && dirty.xmax == pg_sys::InvalidTransactionId
+        is_newest
     }
 }
 
@@ -311,63 +339,16 @@ impl Change {
         }
     }
 
-    /// Looks where the row goes, and empties the slots, so that they keep no page.
+    /// Empties the slots, so that they keep no page.
     ///
     /// # Safety
-    /// With the state for which it has just been made.
-    pub(super) unsafe fn finish(self, state: *mut pg_sys::ModifyTableState) {
+    /// It has just been made.
+    pub(super) unsafe fn finish(self) {
         // SAFETY: the caller's promise.
         unsafe {
-            expect_moved(state, self.info, self.old, self.new);
             pg_sys::ExecClearTuple(self.new);
             pg_sys::ExecClearTuple(self.old);
         }
-    }
-}
-
-/// If the new version of a row belongs in another partition, it is expected there.
-///
-/// # Safety
-/// Both are rows of the table, which `state` is about to update.
-unsafe fn expect_moved(
-    state: *mut pg_sys::ModifyTableState,
-    info: *mut pg_sys::ResultRelInfo,
-    old: *mut pg_sys::TupleTableSlot,
-    new: *mut pg_sys::TupleTableSlot,
-) {
-    // SAFETY: the caller's promise. What is needed to find partitions is made as the server makes it when the first
-    // row moves: it takes both as they are, and releases them.
-    unsafe {
-        let (estate, root) = ((*state).ps.state, (*state).rootResultRelInfo);
-        let is_partition = (*(*(*info).ri_RelationDesc).rd_rel).relispartition;
-        // A trigger may keep a row where it is, for which no partition would be found.
-        let is_decided_later = (*info).ri_TrigDesc.as_ref().is_some_and(|triggers| {
-            triggers.trig_update_before_row || triggers.trig_delete_before_row
-        });
-        if !is_partition
-            || info == root
-            || is_decided_later
-            || !is_newest(info, old)
-            || pg_sys::ExecPartitionCheck(info, new, estate, false)
-        {
-            return;
-        }
-        // The server keeps all this, and MERGE comes here with the memory of one row.
-        let before = pg_sys::MemoryContextSwitchTo((*estate).es_query_cxt);
-        if (*state).mt_partition_tuple_routing.is_null() {
-            let table = (*root).ri_RelationDesc;
-            (*state).mt_partition_tuple_routing =
-                compat::ExecSetupPartitionTupleRouting(estate, table);
-            (*state).mt_root_tuple_slot = pg_sys::table_slot_create(table, core::ptr::null_mut());
-        }
-        let map = pg_sys::ExecGetChildToRootMap(info);
-        pg_sys::MemoryContextSwitchTo(before);
-        let Some(map) = map.as_ref() else {
-            return new_rows::expect(state, new, Source::Moves);
-        };
-        let moved = pg_sys::execute_attr_map_slot(map.attrMap, new, (*state).mt_root_tuple_slot);
-        new_rows::expect(state, moved, Source::Moves);
-        pg_sys::ExecClearTuple(moved);
     }
 }
 
@@ -395,9 +376,12 @@ pub(super) unsafe fn watch_merge(
                 if let Some(kind) = kind.filter(|_| is_shared) {
                     check_options::add(state, info, kind);
                 }
-                let Some(projection) = (*action).mas_proj.as_mut() else { continue };
+                let inserts = (*(*action).mas_action).commandType == CmdType::CMD_INSERT;
+                let Some(projection) = (*action).mas_proj.as_mut().filter(|_| inserts) else {
+                    continue;
+                };
                 let next = projection.pi_state.evalfunc;
-                let action = Action { state: action, info, next };
+                let action = Action { state: action, next };
                 if with_watched(plan, |watched| watched.actions.push(action)).is_some() {
                     projection.pi_state.evalfunc = Some(project);
                 }
@@ -449,26 +433,17 @@ unsafe extern "C-unwind" fn original(projection: *mut pg_sys::ExprState) -> Eval
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn projected(projection: *mut pg_sys::ExprState) {
     // SAFETY: as `original`. The values are in the slot; the server marks it as full in a moment, in the same way.
-    // The old row is in its slot while an action for it runs.
     unsafe {
         // On its first call the server's function puts another one in its place.
         let now = (*projection).evalfunc.replace(project);
-        let Action { state: action, info, .. } = with_action(projection, |action| {
+        let Action { state: action, .. } = with_action(projection, |action| {
             if now.is_some_and(|now| now as usize != project as *const () as usize) {
                 action.next = now;
             }
             *action
         });
         let state = (*projection).parent.cast::<pg_sys::ModifyTableState>();
-        let (plan, new) = ((*state).ps.lefttree, (*projection).resultslot);
-        let action = (*action).mas_action;
-        pg_sys::ExecStoreVirtualTuple(new);
-        if (*action).commandType == CmdType::CMD_INSERT {
-            new_rows::expect(state, new, Source::Merge((*action).targetList));
-        } else if shared_rows::is_shared((*info).ri_RelationDesc)
-            && slots(plan, state, info).is_some()
-        {
-            expect_moved(state, info, (*info).ri_oldTupleSlot, new);
-        }
+        let new = pg_sys::ExecStoreVirtualTuple((*projection).resultslot);
+        new_rows::expect(state, new, Source::Merge((*(*action).mas_action).targetList));
     }
 }

@@ -10,7 +10,7 @@ use pgrx::pg_sys;
 /// another one that has the row, too, would wait behind it, and the votes would refuse whoever is at the end of that line.
 ///
 /// # Safety
-/// The query is about to update a row of this table, whose indexes are open.
+/// The top of the query is about to update a row of this table, whose indexes are open.
 pub(super) unsafe fn is_possible(
     query: &pg_sys::QueryDesc,
     table: *mut pg_sys::ResultRelInfo,
@@ -22,6 +22,7 @@ pub(super) unsafe fn is_possible(
             && statement_retry::is_certain(query.plannedstmt)
             && !has_triggers(&*table)
             && !has_exclusions(&*table)
+            && !(*(*query.planstate).plan.cast::<pg_sys::ModifyTable>()).partColsUpdated
             && keys::reads_one_row(query, relation)
             && !sets_foreign_key(relation, pg_sys::ExecGetAllUpdatedCols(table, query.estate))
             && !checks_call_functions(relation)

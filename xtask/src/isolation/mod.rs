@@ -4,6 +4,7 @@
 //! `exceptions.txt`. With `--random` it runs schedules that are drawn from `workloads.txt` instead.
 
 mod exceptions;
+mod race;
 pub mod random;
 mod runner;
 mod spec;
@@ -73,13 +74,15 @@ pub fn run(plan: &Plan, most: Option<NonZeroUsize>) -> Result<Tally> {
 /// When they cannot be run at all.
 pub fn run_random(plan: &Plan, options: random::Options) -> Result<Tally> {
     let mut all = workloads::all()?;
+    all.retain(|one| options.race || !one.only_races);
     let names: Vec<_> = all.iter().map(|one| one.name).collect();
     for name in &plan.tests {
         ensure!(names.contains(&name.as_str()), "no workload {name}, only {}", names.join(", "));
     }
     all.retain(|one| plan.tests.is_empty() || plan.tests.iter().any(|name| name == one.name));
+    let compare = if options.race { race::compare } else { random::compare };
     on_both(plan, |both, tally| {
-        all.iter().for_each(|one| note(tally, one.name, random::compare(both, one, options)));
+        all.iter().for_each(|one| note(tally, one.name, compare(both, one, options)));
         Ok(())
     })
 }

@@ -2,7 +2,7 @@
 
 use super::runner::{Runner, STUCK};
 use super::spec::{Part, Spec};
-use super::workloads::{Schedule, Workload};
+use super::workloads::{ANY_LEVEL, Schedule, Workload};
 use crate::cluster::Cluster;
 use crate::torture::dice::Dice;
 use anyhow::{Result, ensure};
@@ -29,7 +29,16 @@ pub struct Options {
     seed: u64,
     /// isolation: how many sessions a random schedule has.
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..))]
-    sessions: u8,
+    pub(super) sessions: u8,
+    /// isolation: sessions of random schedules do not take turns, and only their errors are compared.
+    #[arg(long, requires = "random")]
+    pub(super) race: bool,
+}
+
+impl Options {
+    pub(super) fn seeds(self) -> impl Iterator<Item = u64> {
+        (0..self.random.unwrap_or(0)).map(move |more| self.seed.wrapping_add(more))
+    }
 }
 
 /// What the plain server and the nodes have said.
@@ -80,8 +89,9 @@ pub(super) fn compare(
 
 fn search(sides: &mut [Side<'_>; 2], options: Options) -> Result<String> {
     let (mut differences, mut with_waits, mut by_chance) = (Vec::new(), 0, Vec::new());
-    for seed in (0..options.random.unwrap_or(0)).map(|more| options.seed.wrapping_add(more)) {
-        let schedule = sides[0].workload.draw(options.sessions.into(), &mut Dice::new(seed));
+    for seed in options.seeds() {
+        let schedule =
+            sides[0].workload.draw(ANY_LEVEL, options.sessions.into(), &mut Dice::new(seed));
         let said = play(sides, &schedule)?;
         with_waits += usize::from(said[0].iter().any(|line| line.ends_with(" waits")));
         if agree(&said) {
@@ -143,10 +153,11 @@ fn agree(said: &Both) -> bool {
     };
     // Not a 40001: where one server says that, nodes must not go on.
     let is_spared = plain.iter().take(2).any(|line| is(line, &ACCIDENTS[..3]))
-        && !nodes.iter().take(4).any(|line| is(line, &ACCIDENTS))
-        && !nodes.iter().any(|line| line.ends_with(STUCK));
-    let has_deadlock = |lines: &[String]| lines.iter().take(5).any(|line| is(line, &["40P01"]));
-    plain == nodes || is_spared || has_deadlock(plain) && has_deadlock(nodes)
+        && !nodes.iter().take(4).any(|line| is(line, &ACCIDENTS));
+    let victims = |lines: &[String]| lines.iter().take(5).filter(|l| is(l, &["40P01"])).count();
+    let has_other_victim = (1..=victims(plain)).contains(&victims(nodes));
+    let ends = !nodes.iter().any(|line| line.ends_with(STUCK));
+    plain == nodes || ends && (is_spared || has_other_victim)
 }
 
 fn describe(seed: u64, said @ [plain, nodes]: &Both) -> String {

@@ -23,7 +23,10 @@ const TIMEOUTS: Duration = Duration::from_secs(4);
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// The `deadlock_timeout` of random schedules.
-const DEADLOCK: Duration = Duration::from_millis(30);
+pub(super) const DEADLOCK: Duration = Duration::from_millis(30);
+/// With these each session ends a random schedule.
+pub(super) const LAST: [&str; 2] =
+    ["COMMIT", "SELECT FROM pg_advisory_unlock_all() WHERE random() < 0"];
 
 /// Removes what specs make.
 const SWEEP: &str = r"SET client_min_messages = error; DO $$ DECLARE name text; BEGIN
@@ -103,7 +106,7 @@ impl<'a> Runner<'a> {
         ensure!(self.set_up()?, "{}", self.lines.join("\n"));
         self.lines.clear();
         let mut left = schedule.clone();
-        for sql in ["COMMIT", "SELECT FROM pg_advisory_unlock_all() WHERE random() < 0"] {
+        for sql in LAST {
             left.extend((0..self.spec.sessions.len()).map(|client| (client, sql.to_owned())));
         }
         loop {
@@ -141,22 +144,7 @@ impl<'a> Runner<'a> {
 
     /// Ends the sessions, and removes whatever they have left.
     pub(super) fn sweep(self) -> Result<()> {
-        let ours = "FROM pg_stat_activity WHERE application_name LIKE 'isolation/%'";
-        let end = format!("SELECT count(pg_terminate_backend(pid)) {ours}");
-        for node in &self.servers.nodes {
-            let session = visit(node)?;
-            until("the sessions have ended", PATIENCE, || {
-                Ok((session.one(&end)? == "0").then_some(()))
-            })?;
-        }
-        let session = open(self.servers, 0, "sweeper")?;
-        until("what the spec has left is removed", PATIENCE, || {
-            let prepared = "SELECT quote_literal(gid) FROM pg_prepared_xacts WHERE gid !~ '^MTM-'";
-            for gid in session.run(prepared)?.into_iter().flatten().flatten() {
-                session.run(&format!("ROLLBACK PREPARED {gid}"))?;
-            }
-            Ok(Some(session.run(SWEEP).map(drop)?))
-        })
+        sweep(self.servers)
     }
 
     fn set_up(&mut self) -> Result<bool> {
@@ -316,7 +304,27 @@ impl<'a> Runner<'a> {
     }
 }
 
-fn open(servers: &Cluster, node: usize, application: &str) -> Result<Session> {
+/// Ends all sessions of tests, and removes whatever they have left.
+pub(super) fn sweep(servers: &Cluster) -> Result<()> {
+    let ours = "FROM pg_stat_activity WHERE application_name LIKE 'isolation/%'";
+    let end = format!("SELECT count(pg_terminate_backend(pid)) {ours}");
+    for node in &servers.nodes {
+        let session = visit(node)?;
+        until("the sessions have ended", PATIENCE, || {
+            Ok((session.one(&end)? == "0").then_some(()))
+        })?;
+    }
+    let session = open(servers, 0, "sweeper")?;
+    until("what the spec has left is removed", PATIENCE, || {
+        let prepared = "SELECT quote_literal(gid) FROM pg_prepared_xacts WHERE gid !~ '^MTM-'";
+        for gid in session.run(prepared)?.into_iter().flatten().flatten() {
+            session.run(&format!("ROLLBACK PREPARED {gid}"))?;
+        }
+        Ok(Some(session.run(SWEEP).map(drop)?))
+    })
+}
+
+pub(super) fn open(servers: &Cluster, node: usize, application: &str) -> Result<Session> {
     let port = servers.nodes[node].port;
     let place = format!("host=127.0.0.1 port={port} dbname={TESTED} user={USER}");
     let session = Session::open(&format!("{place} application_name='{application}'"));

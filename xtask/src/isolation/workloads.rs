@@ -5,7 +5,9 @@ use anyhow::{Context, Result};
 
 const LIST: &str = include_str!("workloads.txt");
 /// With a query: a first one that waits for a table gets a younger snapshot on a node than on one server.
-const BEGIN: &str = "BEGIN{|||| ISOLATION LEVEL REPEATABLE READ; SELECT FROM pg_am LIMIT 0}";
+pub(super) const ANY_LEVEL: &str =
+    "BEGIN{|||| ISOLATION LEVEL REPEATABLE READ; SELECT FROM pg_am LIMIT 0}";
+pub(super) const READ_COMMITTED: &str = "BEGIN";
 const STEPS_OF_EACH: usize = 8;
 
 /// Statements in the order in which they are given, each with its session.
@@ -18,6 +20,10 @@ pub(super) struct Workload {
     pub(super) once: Vec<&'static str>,
     pub(super) before: Vec<&'static str>,
     pub(super) after: Vec<&'static str>,
+    /// Its answers or its waits differ from those of one server, and only its errors are compared.
+    pub(super) only_races: bool,
+    /// Each line is a transaction.
+    autocommits: bool,
     statements: Vec<&'static str>,
 }
 
@@ -25,7 +31,9 @@ pub(super) fn all() -> Result<Vec<Workload>> {
     let mut all: Vec<Workload> = Vec::new();
     for line in LIST.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if let Some(name) = line.strip_prefix('[') {
-            all.push(Workload { name: name.trim_end_matches(']'), ..Workload::default() });
+            let (name, marks) = name.split_once(']').with_context(|| format!("no ] in: {line}"))?;
+            let [only_races, autocommits] = ["race", "autocommit"].map(|mark| marks.contains(mark));
+            all.push(Workload { name, only_races, autocommits, ..Workload::default() });
             continue;
         }
         let last = all.last_mut().with_context(|| format!("no [name] above: {line}"))?;
@@ -47,12 +55,12 @@ enum Within {
 }
 
 impl Workload {
-    pub(super) fn draw(&self, sessions: usize, dice: &mut Dice) -> Schedule {
+    pub(super) fn draw(&self, begin: &str, sessions: usize, dice: &mut Dice) -> Schedule {
         let mut within = vec![Within::Nothing; sessions];
         let step = |_| {
             let session = dice.below(sessions as u64) as usize;
             let (pattern, next) = match (within[session], dice.below(12)) {
-                (Within::Nothing, 0..=8) => (BEGIN, Within::Transaction),
+                (Within::Nothing, 0..=8) if !self.autocommits => (begin, Within::Transaction),
                 (Within::Transaction | Within::Savepoint, 0..=2) => {
                     ("{COMMIT|COMMIT|ROLLBACK}", Within::Nothing)
                 }

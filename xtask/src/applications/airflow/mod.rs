@@ -17,7 +17,7 @@ pub(super) const APPLICATION: Application = Application {
 };
 
 /// As in `dags.py`.
-const DAGS: [&str; 2] = ["first", "second"];
+const DAGS: [&str; 3] = ["first", "second", "third"];
 const SECONDS_BETWEEN_RUNS: u64 = 20;
 
 fn start(stage: &mut Stage<'_>) -> Result<()> {

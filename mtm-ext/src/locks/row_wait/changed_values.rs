@@ -131,7 +131,7 @@ pub(super) unsafe fn expect(
     unsafe {
         let plan = (*state).ps.lefttree;
         with_watched(plan, |watched| watched.changing = info);
-        moved_rows::watch(state, info);
+        moved_rows::watch(state, info, lock_moved);
         if has_before_triggers(info) || slots(plan, state, info).is_some() {
             check_options::add(state, info, WCOKind::WCO_RLS_UPDATE_CHECK);
         }
@@ -168,11 +168,38 @@ pub(super) unsafe fn lock(
     }
 }
 
+/// Asks for a row that moves as for one that is deleted, and expects it in its new partition.
+///
+/// # Safety
+/// `state` has found that this row does not belong in the table.
+unsafe fn lock_moved(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+    new: *mut pg_sys::TupleTableSlot,
+) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let is_updated = with_watched((*state).ps.lefttree, |watched| {
+            !watched.enough && watched.changing == info
+        });
+        if is_updated != Some(true) {
+            return;
+        }
+        let old = replaced_row(state, info);
+        super::lock_merged(state, info, old, false);
+        // A trigger may keep a row where it is, for which no partition would be found.
+        let may_stay = (*info).ri_TrigDesc.as_ref().is_some_and(|all| all.trig_delete_before_row);
+        if !may_stay && is_newest(info, old, || false) {
+            moved_rows::route(state, info, new, |row| new_rows::expect(state, row, Source::Moves));
+        }
+    }
+}
+
 /// The row whose new version is about to be stored.
 ///
 /// # Safety
 /// `state` checks that version for this table.
-pub(super) unsafe fn replaced_row(
+unsafe fn replaced_row(
     state: *mut pg_sys::ModifyTableState,
     info: *mut pg_sys::ResultRelInfo,
 ) -> *mut pg_sys::TupleTableSlot {
@@ -194,7 +221,7 @@ pub(super) unsafe fn replaced_row(
 ///
 /// # Safety
 /// It is the table's [`replaced_row`].
-pub(super) unsafe fn is_newest(
+unsafe fn is_newest(
     info: *mut pg_sys::ResultRelInfo,
     row: *mut pg_sys::TupleTableSlot,
     keeps_keys: impl Fn() -> bool,

@@ -3,9 +3,15 @@
 //! The check of a partition's bounds sees what the server is about to store: behind BEFORE triggers, and again when the
 //! row was made anew from a later version. So one of ours stands in its place.
 
-use super::new_rows::{self, Source};
-use super::{changed_values, compat, with_watched};
+use crate::pg::compat;
 use pgrx::pg_sys::{self, CmdType, NodeTag};
+
+/// Gets a new version that does not belong in its table.
+type Leaves = unsafe fn(
+    *mut pg_sys::ModifyTableState,
+    *mut pg_sys::ResultRelInfo,
+    *mut pg_sys::TupleTableSlot,
+);
 
 /// The server knows its first field.
 #[repr(C)]
@@ -14,13 +20,18 @@ struct Bounds {
     info: *mut pg_sys::ResultRelInfo,
     /// The server's own check; null until it has needed one.
     own: *mut pg_sys::ExprState,
+    leaves: Leaves,
 }
 
-/// From now on rows that leave this table are asked for.
+/// From now on rows that leave this table are handed over.
 ///
 /// # Safety
 /// The plan below `state` is watched, and the table is one of its own.
-pub(super) unsafe fn watch(state: *mut pg_sys::ModifyTableState, info: *mut pg_sys::ResultRelInfo) {
+pub(super) unsafe fn watch(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+    leaves: Leaves,
+) {
     // SAFETY: the caller's promise. Of a check the server reads only the flags and the function.
     unsafe {
         let may_move = (*(*(*info).ri_RelationDesc).rd_rel).relispartition
@@ -39,7 +50,7 @@ pub(super) unsafe fn watch(state: *mut pg_sys::ModifyTableState, info: *mut pg_s
         };
         let context = (*(*state).ps.state).es_query_cxt;
         let bounds = pg_sys::MemoryContextAlloc(context, size_of::<Bounds>()).cast::<Bounds>();
-        bounds.write(Bounds { prepared, info, own });
+        bounds.write(Bounds { prepared, info, own, leaves });
         (*info).ri_PartitionCheckExpr = bounds.cast();
     }
 }
@@ -58,7 +69,7 @@ unsafe extern "C-unwind" fn check(
         (*info).ri_PartitionCheckExpr = (*bounds).own;
         let stays = pg_sys::ExecPartitionCheck(info, row, (*state).ps.state, false);
         if !stays {
-            leaves(state, info, row);
+            ((*bounds).leaves)(state, info, row);
         }
         (*bounds).own = core::mem::replace(&mut (*info).ri_PartitionCheckExpr, prepared);
         *is_null = false;
@@ -66,39 +77,15 @@ unsafe extern "C-unwind" fn check(
     }
 }
 
-/// # Safety
-/// `state` has found that this row does not belong in the table.
-unsafe fn leaves(
-    state: *mut pg_sys::ModifyTableState,
-    info: *mut pg_sys::ResultRelInfo,
-    new: *mut pg_sys::TupleTableSlot,
-) {
-    // SAFETY: the caller's promise.
-    unsafe {
-        let is_updated = with_watched((*state).ps.lefttree, |watched| {
-            !watched.enough && watched.changing == info
-        });
-        if is_updated != Some(true) {
-            return;
-        }
-        let old = changed_values::replaced_row(state, info);
-        super::lock_merged(state, info, old, false);
-        // A trigger may keep a row where it is, for which no partition would be found.
-        let may_stay = (*info).ri_TrigDesc.as_ref().is_some_and(|all| all.trig_delete_before_row);
-        if !may_stay && changed_values::is_newest(info, old, || false) {
-            expect(state, info, new);
-        }
-    }
-}
-
-/// Has the row asked for when it comes to its new partition.
+/// Gives `find` the row with the columns of the table that the statement names, whose partitions can be searched then.
 ///
 /// # Safety
-/// As [`leaves`].
-unsafe fn expect(
+/// With what [`Leaves`] has got.
+pub(super) unsafe fn route(
     state: *mut pg_sys::ModifyTableState,
     info: *mut pg_sys::ResultRelInfo,
     new: *mut pg_sys::TupleTableSlot,
+    find: impl FnOnce(*mut pg_sys::TupleTableSlot),
 ) {
     // SAFETY: the caller's promise. What is needed to find partitions is made as the server makes it when the first
     // row moves: it takes both as they are, and releases them.
@@ -115,10 +102,10 @@ unsafe fn expect(
         let map = pg_sys::ExecGetChildToRootMap(info);
         pg_sys::MemoryContextSwitchTo(before);
         let Some(map) = map.as_ref() else {
-            return new_rows::expect(state, new, Source::Moves);
+            return find(new);
         };
         let moved = pg_sys::execute_attr_map_slot(map.attrMap, new, (*state).mt_root_tuple_slot);
-        new_rows::expect(state, moved, Source::Moves);
+        find(moved);
         pg_sys::ExecClearTuple(moved);
     }
 }

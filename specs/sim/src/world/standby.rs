@@ -5,7 +5,7 @@ use super::{World, node};
 use crate::database::{Database, Record};
 use crate::planted::Driver;
 use crate::trace::What;
-use mtm_core::{Lsn, MAX_NODES, NodeSet, Xid};
+use mtm_core::{Gid, Lsn, MAX_NODES, NodeSet, Xid};
 use mtm_node::standby::{Keeping, Offer};
 
 /// An offer, and what the node knew of the others then.
@@ -124,6 +124,14 @@ impl World {
         copy.crash(has);
         let forgotten = wal.iter().rev().find_map(|record| match record {
             Record::Syncpoint(below, stragglers) => Some((*below, stragglers.clone())),
+            // A clone is born with one, and may have written no syncpoint yet.
+            Record::Checkpoint { forgotten, remembered, stragglers, .. } => {
+                let is_passed = |gid: &Gid| *stragglers && gid.xid < forgotten[gid.origin.index()];
+                Some((
+                    *forgotten,
+                    remembered.iter().map(|(gid, _)| *gid).filter(is_passed).collect(),
+                ))
+            }
             _ => None,
         });
         let nothing = || ([Xid(0); MAX_NODES as usize], Vec::new());

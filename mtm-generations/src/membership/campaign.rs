@@ -106,6 +106,14 @@ impl Membership {
         if needed { limit << self.repeated.min(MOST_DOUBLINGS) } else { limit }
     }
 
+    /// Whether a generation that ends now may have been too short for a recovery; the candidate's wait began at another
+    /// time. Elections in quick succession must not count: a member that cannot read its donor's WAL waits for the next
+    /// generation (specs/adr/0112), and the cluster with it.
+    pub(super) fn has_waited_long(&self, now: Instant) -> bool {
+        self.not_all_online_since
+            .is_some_and(|since| now.since(since) >= self.recovery_limit_us() / 2)
+    }
+
     /// Watches the cluster after every input.
     pub(super) fn consider_campaign(&mut self, now: Instant, out: &mut Outbox<Effect>) {
         let current = self.record.current.generation;

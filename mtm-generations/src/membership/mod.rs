@@ -248,7 +248,7 @@ pub struct Membership {
     settled: u32,
     /// Since when every member in the clique has not been ONLINE.
     not_all_online_since: Option<Instant>,
-    /// How many generations with the same members have followed each other since they all were.
+    /// How many generations with the same members have waited for them in vain since they all were.
     repeated: u32,
     next_heartbeat: Instant,
     /// The first step after the start.

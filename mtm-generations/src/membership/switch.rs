@@ -45,7 +45,8 @@ impl Membership {
         let elected = self.wanted.take().ok_or(Misuse::NoSwitch)?;
         let num = elected.generation.num;
         let same = elected.generation.members == self.record.current.generation.members;
-        self.repeated = if same { self.repeated.saturating_add(1) } else { 0 };
+        let more = u32::from(self.has_waited_long(now));
+        self.repeated = if same { self.repeated.saturating_add(more) } else { 0 };
         self.record.current = elected;
         if num > self.record.last_vote {
             self.record.last_vote = num;

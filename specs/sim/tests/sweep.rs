@@ -175,3 +175,17 @@ fn own_transactions_that_were_dropped_are_forgotten_by_all() {
         assert_eq!(run(&Plan::new(seed, Shape::Nodes(5)), false).violation, None);
     }
 }
+
+/// It has no syncpoint yet, and the cluster has more commits than its table has places.
+#[test]
+fn the_standby_of_a_new_clone_knows_what_is_forgotten() {
+    assert_eq!(run(&Plan::new(31_003_002, Shape::Nodes(5)), false).violation, None);
+}
+
+/// After many elections in a moment the only donor is a clone whose WAL a majority cannot read.
+#[test]
+fn quick_elections_do_not_put_off_the_next_one() {
+    for seed in [31_003_257, 31_008_586] {
+        assert_eq!(run(&Plan::new(seed, Shape::Nodes(5)), false).violation, None, "seed {seed}");
+    }
+}

@@ -134,6 +134,7 @@ mod signatures;
 mod standby;
 mod standstill;
 mod statement_retries;
+mod statements_in_triggers;
 mod stream;
 mod stream_order;
 mod stream_reader;
@@ -242,6 +243,7 @@ const GROUPS: &[&[Check]] = &[
     many_rows::CHECKS,
     table_locks::CHECKS,
     object_waits::CHECKS,
+    statements_in_triggers::CHECKS,
     advisory::CHECKS,
     fresh_reads::CHECKS,
     causes::CHECKS,

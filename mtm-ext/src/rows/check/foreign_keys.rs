@@ -446,6 +446,20 @@ pub(super) unsafe fn has_children(key: &ForeignKeyRow, slot: *mut pg_sys::TupleT
     conflict(key, detail)
 }
 
+/// A new type of a column, or a detached partition, gets a foreign key for which no row may be looked at.
+pub(super) fn changed_while_violated(table: Oid) -> ! {
+    error::raise(
+        PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
+        "could not serialize access: transactions of two nodes together violate a foreign key"
+            .to_owned(),
+        Some(format!(
+            "It did not hold for a row of table {} when a schema change came to it.",
+            table_name(table)
+        )),
+        "Retry the transaction.",
+    )
+}
+
 unsafe fn shown(slot: *mut pg_sys::TupleTableSlot, columns: &[i16]) -> String {
     let places: Vec<usize> = columns.iter().map(|at| (*at - 1) as usize).collect();
     // SAFETY: the caller's promise; all values are fetched.

@@ -5,7 +5,8 @@
 //! rows may have come or gone meanwhile, so they are made again. The order of a statement's rows
 //! and which checks were deferred is not known here: all checks wait for the end. Only a schema
 //! change or TRUNCATE in between, before which the origin had made the undeferrable ones, lets
-//! these come earlier.
+//! these come earlier. A trigger may give such a statement in the middle of another one, as of a
+//! cascade: so a foreign key that does not hold by then is looked at again.
 //!
 //! A check is remembered by the row's place on disk, as PostgreSQL does it for deferred triggers: a
 //! row that is gone at the end needs no parent.
@@ -17,7 +18,7 @@ mod parent;
 mod rules;
 
 use rules::Want;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use pgrx::pg_sys::{self, Oid};
 
@@ -26,7 +27,7 @@ pub(super) use rules::{Rule, is_of_parent, rules};
 use super::custom_settings::on_peer;
 use super::invalidation::may_be_stale;
 use super::open_table::Open;
-use crate::pg::compat;
+use crate::pg::{compat, inheritance};
 use by_query::Plans;
 use foreign_keys::Constraint;
 
@@ -37,6 +38,69 @@ struct Group {
     /// The origin may have put the check off beyond a schema change.
     deferrable: bool,
     rows: Vec<pg_sys::ItemPointerData>,
+    /// Rows that have violated the foreign key when a statement came.
+    violating: VecDeque<pg_sys::ItemPointerData>,
+    /// The partitions that its referring table had then. One that is detached takes its rows out of sight.
+    partitions: Vec<Oid>,
+}
+
+/// Whether the origin has made a check by now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Due {
+    /// It may have put it off.
+    No,
+    /// Unless the statement that has changed the rows is still running.
+    AsARule,
+    Yes,
+}
+
+impl Group {
+    /// Checks the rows against their foreign key, and returns whether all are done with. An ERROR for a violation
+    /// that is due.
+    ///
+    /// # Safety
+    /// Inside a transaction with an active snapshot; `rel` is their table, and open.
+    unsafe fn check_foreign_key(
+        &mut self,
+        (rel, want): (pg_sys::Relation, Want),
+        constraint: &Constraint,
+        plans: &mut Plans,
+        due: Due,
+    ) -> bool {
+        // SAFETY: the caller's promise; a slot holds the row that was read, with its place.
+        let mut violating = |rows: &[pg_sys::ItemPointerData]| unsafe {
+            let mut found = Vec::new();
+            let violated = |key: &_, row: *mut pg_sys::TupleTableSlot| match want {
+                _ if due != Due::Yes => found.push((*row).tts_tid),
+                Want::Parent => foreign_keys::orphan(key, row),
+                _ => foreign_keys::has_children(key, row),
+            };
+            match want {
+                Want::Parent => foreign_keys::check_parents(rel, constraint, plans, rows, violated),
+                _ => foreign_keys::check_children(rel, constraint, plans, rows, violated),
+            }
+            found
+        };
+        if due == Due::No {
+            return violating(&self.rows).is_empty();
+        }
+        let partitions = || inheritance::with_attached(constraint.key.child);
+        if !self.violating.is_empty() {
+            let now: HashSet<Oid> = partitions().into_iter().collect();
+            if !self.partitions.iter().all(|one| now.contains(one)) {
+                foreign_keys::changed_while_violated(constraint.key.child);
+            }
+        }
+        // Only up to the first that still does: there may be a statement for each row.
+        while self.violating.front().is_some_and(|row| violating(&[*row]).is_empty()) {
+            self.violating.pop_front();
+        }
+        self.violating.extend(violating(&core::mem::take(&mut self.rows)));
+        if !self.violating.is_empty() {
+            self.partitions = partitions();
+        }
+        self.violating.is_empty()
+    }
 }
 
 /// The checks that wait.
@@ -57,9 +121,10 @@ impl Pending {
         self.unchecked = false;
     }
 
-    /// The origin's session made no such checks: none are made here.
+    /// The origin's session made no such checks: none are made here, but for rows that have failed one already.
     pub(super) fn switch_off(&mut self) {
-        self.groups.clear();
+        self.groups.retain(|_, group| !group.violating.is_empty());
+        self.groups.values_mut().for_each(|group| group.rows.clear());
         self.unchecked = true;
     }
 
@@ -153,6 +218,8 @@ impl Pending {
             storage,
             deferrable: rule.deferrable,
             rows: Vec::new(),
+            violating: VecDeque::new(),
+            partitions: Vec::new(),
         });
         group.rows.push(row);
     }
@@ -165,8 +232,10 @@ impl Pending {
     pub(super) unsafe fn check_undeferrable(&mut self, emptied: &[Oid]) {
         // SAFETY: the caller's promise.
         unsafe {
-            self.check(|relid, group| {
-                !group.deferrable || emptied.iter().any(|oid| oid.to_u32() == relid)
+            self.check(|relid, group| match group.deferrable {
+                _ if emptied.contains(&relid.into()) => Due::Yes,
+                true => Due::No,
+                false => Due::AsARule,
             });
         }
     }
@@ -177,19 +246,20 @@ impl Pending {
     /// As [`Self::check_undeferrable`].
     pub(super) unsafe fn check_all(&mut self) {
         // SAFETY: the caller's promise.
-        unsafe { self.check(|_, _| true) }
+        unsafe { self.check(|_, _| Due::Yes) }
     }
 
-    unsafe fn check(&mut self, due: impl Fn(u32, &Group) -> bool) {
+    unsafe fn check(&mut self, due: impl Fn(u32, &Group) -> Due) {
         if self.groups.is_empty() {
             return;
         }
         let mut later = BTreeMap::new();
         // SAFETY: the snapshot is for functions of types; checks take their own.
         unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) }
-        for (key, group) in core::mem::take(&mut self.groups) {
+        for (key, mut group) in core::mem::take(&mut self.groups) {
+            let due = due(key.0, &group);
             // SAFETY: the caller's promise.
-            if !on_peer::without(|| unsafe { self.check_group(key, &group, due(key.0, &group)) }) {
+            if !on_peer::without(|| unsafe { self.check_group(key, &mut group, due) }) {
                 later.insert(key, group);
             }
         }
@@ -203,12 +273,12 @@ impl Pending {
     ///
     /// # Safety
     /// Inside a transaction with an active snapshot.
-    unsafe fn check_group(&mut self, key: (u32, Want, u32), group: &Group, is_due: bool) -> bool {
+    unsafe fn check_group(&mut self, key: (u32, Want, u32), group: &mut Group, due: Due) -> bool {
         let (relid, want, number) = (Oid::from(key.0), key.1, Oid::from(key.2));
         // SAFETY: the table is locked since its rows were changed; it may have been dropped.
         unsafe {
             let is_not_valid = || compat::foreign_key(number).is_some_and(|key| !key.is_validated);
-            if !is_due && (want == Want::Unique || !is_not_valid()) {
+            if due == Due::No && (want == Want::Unique || !is_not_valid()) {
                 return false;
             }
             let rel = pg_sys::try_table_open(relid, pg_sys::AccessShareLock as i32);
@@ -219,7 +289,7 @@ impl Pending {
             let rewritten = (*(*rel).rd_rel).relfilenode != group.storage;
             let mut is_done = true;
             match want {
-                _ if rewritten && !is_due => is_done = false,
+                _ if rewritten && due == Due::No => is_done = false,
                 // Rewriting has built the index anew and would have found the duplicate.
                 Want::Unique if rewritten || by_query::relkind(number) == 0 => {}
                 Want::Unique => rules::recheck_unique(rel, number, &group.rows),
@@ -234,22 +304,20 @@ impl Pending {
                             self.constraints.insert(number.to_u32(), found);
                         }
                     }
-                    if let Some(constraint) = self.constraints.get(&number.to_u32()) {
-                        let (plans, rows) = (&mut self.plans, &group.rows);
-                        let violated = |key: &_, row| match want {
-                            _ if !is_due => is_done = false,
-                            Want::Parent => foreign_keys::orphan(key, row),
-                            _ => foreign_keys::has_children(key, row),
-                        };
-                        match want {
-                            _ if rewritten => foreign_keys::check_whole(constraint, plans),
-                            Want::Parent => {
-                                foreign_keys::check_parents(rel, constraint, plans, rows, violated);
-                            }
-                            _ => {
-                                foreign_keys::check_children(rel, constraint, plans, rows, violated)
-                            }
+                    match self.constraints.get(&number.to_u32()) {
+                        Some(constraint) if rewritten => {
+                            foreign_keys::check_whole(constraint, &mut self.plans)
                         }
+                        Some(constraint) => {
+                            is_done = group.check_foreign_key(
+                                (rel, want),
+                                constraint,
+                                &mut self.plans,
+                                due,
+                            )
+                        }
+                        None if group.violating.is_empty() => {}
+                        None => foreign_keys::changed_while_violated(relid),
                     }
                 }
             }

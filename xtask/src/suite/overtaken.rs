@@ -79,7 +79,7 @@ fn all(a: &Arena, cases: &[(&str, &str, &str)]) -> Result<()> {
             let second = format!(
                 "BEGIN; SET search_path = sr; SET lock_timeout = '1s'; {meanwhile}; COMMIT"
             );
-            match a.on(2)?.run(&second) {
+            match a.by_votes(2)?.run(&second) {
                 Err(error) if !TRY_AGAIN.contains(&&*error.state) => Err(error.into()),
                 _ => Ok(()),
             }

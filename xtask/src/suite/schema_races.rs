@@ -125,7 +125,7 @@ fn run(a: &Arena, race: &Race, other: usize) -> Result<Option<String>> {
 fn run_after(a: &Arena, first: &str, race: &Race, other: usize) -> Result<Option<SqlError>> {
     reset(a)?;
     a.run(1, &format!("SET search_path = sr; {}", race.before))?;
-    let (open, meanwhile) = (a.by_votes(2)?, a.on(other)?);
+    let (open, meanwhile) = (a.by_votes(2)?, a.by_votes(other)?);
     // It may have to wait for the open transaction, as on one server: then that one has no race to lose.
     meanwhile.run("SET lock_timeout = '1s'")?;
     for session in [&open, &meanwhile] {

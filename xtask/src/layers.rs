@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 23] = [
+const ON_NEWEST: [&str; 24] = [
     "commit::",
     "schema::",
     "roles::defaults_that_end",
@@ -69,6 +69,7 @@ const ON_NEWEST: [&str; 23] = [
     "value_waits::",
     "needless_waits::",
     "object_waits::",
+    "dependency_waits::",
     "exclusions::",
     "large_stream::schema",
     "stored_together",

@@ -563,6 +563,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
             }
             capture::after(captured);
             if !stays_here {
+                lock_holders::keep_fields(&running.effects);
                 super::relabeled_columns::check(&running.effects, &running.rewrites);
                 xact::keeping_locks(|| generated_names::announce(running.made));
                 super::hash_partitions::check(&running.effects);

@@ -106,10 +106,11 @@ fn awaited_by(search: Search, waiter: ProcNo, all: &[Seen]) -> Option<(Search, V
 /// The search has come to somebody who waits for a proxy. It `is_back` if it has come to this node by that one.
 fn meet(search: Search, waiter: ProcNo, proxy: &Seen, is_back: bool, all: &[Seen]) {
     let mut passed = proxies::passed_by(waiter, all);
-    let Some(table) = lockwait::awaited_relation(waiter).filter(|_| !passed.contains(&proxy.pid))
+    let Some(object) = lockwait::awaited_object(waiter).filter(|_| !passed.contains(&proxy.pid))
     else {
         return;
     };
+    let table = object.1.to_u32();
     // The server sees this circle whole and ends it, perhaps with another victim than ours.
     if is_back && !proxy.proxy.is_tentative(table) && !search.has_no_victim() {
         return;
@@ -120,9 +121,9 @@ fn meet(search: Search, waiter: ProcNo, proxy: &Seen, is_back: bool, all: &[Seen
         Met::Passes => {
             passed
                 .extend(all.iter().filter(|one| one.proxy.is_tentative(table)).map(|one| one.pid));
-            lock_queue::pass(waiter, table, &passed, &[]);
+            lock_queue::pass(waiter, object, &passed, &[]);
         }
-        Met::Deadlock => lock_queue::fail(waiter, table),
+        Met::Deadlock => lock_queue::fail(waiter, object),
     }
 }
 

@@ -143,7 +143,7 @@ impl Wait {
             // It is for waits for somebody's lock, not for answers.
             let limit = timeouts::lock_us().filter(|_| is_taken).map(|us| self.begun.plus_us(us));
             if limit.is_some_and(|limit| limit <= now) {
-                let what = if self.request.row.is_whole() { "table" } else { "row" };
+                let what = if self.request.row.is_whole() { "object" } else { "row" };
                 raise_timeout(&format!("A transaction of another node has locked the {what}."));
             }
             let next = limit.into_iter().fold(self.ask.min(self.search), Instant::min);

@@ -51,27 +51,30 @@ pub fn all() -> Vec<Seen> {
 
 /// Whether one of them has this table or sequence.
 pub fn have(table: pg_sys::Oid) -> bool {
-    all()
-        .iter()
-        .any(|one| xact::tables_locked_by(one.at, one.pid).iter().any(|(had, _)| *had == table))
+    all().iter().any(|one| {
+        xact::objects_locked_by(one.at, one.pid)
+            .iter()
+            .any(|(had, _)| *had == (pg_sys::RelationRelationId, table))
+    })
 }
 
 /// The table that the process in this slot waits for, if it is a locker that has left the line, or its proxy.
 fn first_at(waiter: ProcNo) -> Option<u32> {
-    let table = lockwait::awaited_relation(waiter)?;
+    let table = lockwait::awaited_object(waiter)?.1.to_u32();
     shmem::row_locks(|locks| locks.goes_first_at(waiter as usize, table)).then_some(table)
 }
 
 /// Whether the process in this slot is a locker that has gone before this proxy already, at the table for which it waits
 /// again. The server lets who has a table go before those who wait for him, but here it sees two holders.
 fn has_passed(waiter: ProcNo, one: &Seen) -> bool {
-    let table = lockwait::awaited_relation(waiter).filter(|table| one.proxy.is_tentative(*table));
-    if table.is_none() || !shmem::row_locks(|locks| locks.is_locker(waiter as usize)) {
+    let object =
+        lockwait::awaited_object(waiter).filter(|(_, oid)| one.proxy.is_tentative(oid.to_u32()));
+    if object.is_none() || !shmem::row_locks(|locks| locks.is_locker(waiter as usize)) {
         return false;
     }
     let modes = |at, pid| {
-        let all = xact::tables_locked_by(at, pid).into_iter();
-        all.filter(|(had, _)| Some(had.to_u32()) == table).map(|(_, mode)| mode)
+        let all = xact::objects_locked_by(at, pid).into_iter();
+        all.filter(|(had, _)| Some(*had) == object).map(|(_, mode)| mode)
     };
     let own = modes(waiter, proc::pid_of(waiter));
     let kept_out = own.fold(0, |all, mode| all | lockwait::conflicts_of(mode));
@@ -96,7 +99,7 @@ pub fn passed_by(waiter: ProcNo, all: &[Seen]) -> Vec<i32> {
 /// Lets the process in this slot through if it waits for nobody but proxies that it passes. Who works for the cluster
 /// or goes first does not stand in line behind this node's lockers either.
 pub fn let_through(waiter: ProcNo, all: &[Seen]) -> bool {
-    let Some(table) = lockwait::awaited_relation(waiter).filter(|_| are_there()) else {
+    let Some(object) = lockwait::awaited_object(waiter).filter(|_| are_there()) else {
         return false;
     };
     let pid = |at: usize| proc::pid_of(at as ProcNo);
@@ -105,7 +108,8 @@ pub fn let_through(waiter: ProcNo, all: &[Seen]) -> bool {
         false => Vec::new(),
     };
     let passed = passed_by(waiter, all);
-    !(passed.is_empty() && lockers.is_empty()) && lock_queue::pass(waiter, table, &passed, &lockers)
+    !(passed.is_empty() && lockers.is_empty())
+        && lock_queue::pass(waiter, object, &passed, &lockers)
 }
 
 /// What a process that applies a transaction waits for, when it has passed whom it may. What lies behind a proxy is for
@@ -135,10 +139,9 @@ pub fn take_over(gid: &Gid) {
         });
         proc::wake(seen.at);
     };
-    for (table, mode) in xact::tables_locked_by(seen.at, seen.pid) {
+    for (object, mode) in xact::objects_locked_by(seen.at, seen.pid) {
         tell(|proxy| proxy.heir = Some(proc::my_procno() as usize));
-        // SAFETY: a lock of this transaction.
-        unsafe { pg_sys::LockRelationOid(table, mode) };
+        lockwait::lock(object, mode);
     }
     tell(|proxy| (proxy.heir, proxy.is_relieved) = (None, true));
 }

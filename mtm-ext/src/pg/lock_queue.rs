@@ -2,9 +2,9 @@
 //! gives up.
 
 use super::compat::server::{FIRST_LOCK_PARTITION, LOCK_PARTITIONS};
-use super::lockwait::{awaited, conflicts_of, tag_of};
+use super::lockwait::{Object, awaited, conflicts_of, tag_of_object};
 use super::proc::{self, ProcNo};
-use pgrx::pg_sys::{self, Oid};
+use pgrx::pg_sys;
 
 /// An element of the server's lists in shared memory, or their head. Its name depends on the version, its fields do not.
 #[repr(C)]
@@ -13,10 +13,10 @@ struct Link {
     next: *const Self,
 }
 
-/// Gives the process in this slot the lock on `table` that it waits for, if processes with these pids have or want the
-/// table, and nobody has it in a way that conflicts but those that are `passed`. These must not use the table.
-pub fn pass(waiter: ProcNo, table: u32, passed: &[i32], overtaken: &[i32]) -> bool {
-    pass_at(waiter, tag_of(Oid::from(table)), passed, overtaken)
+/// Gives the process in this slot the lock on `object` that it waits for, if processes with these pids have or want the
+/// object, and nobody has it in a way that conflicts but those that are `passed`. These must not use it.
+pub fn pass(waiter: ProcNo, object: Object, passed: &[i32], overtaken: &[i32]) -> bool {
+    pass_at(waiter, tag_of_object(object), passed, overtaken)
 }
 
 /// The same for any lock.
@@ -91,9 +91,9 @@ fn grant(waiter: ProcNo, tag: pg_sys::LOCKTAG, standing: impl Fn(i32, i32) -> Ot
     while_waits(waiter, tag, grant)
 }
 
-/// Ends the wait of the process in this slot for `table` with the server's error for a deadlock.
-pub fn fail(waiter: ProcNo, table: u32) {
-    while_waits(waiter, tag_of(Oid::from(table)), |process, hash| {
+/// Ends the wait of the process in this slot for `object` with the server's error for a deadlock.
+pub fn fail(waiter: ProcNo, object: Object) {
+    while_waits(waiter, tag_of_object(object), |process, hash| {
         // SAFETY: it waits, and the lock of that partition is held.
         unsafe { pg_sys::RemoveFromWaitQueue(process, hash) };
         proc::wake(waiter);

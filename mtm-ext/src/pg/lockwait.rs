@@ -26,7 +26,28 @@ pub fn awaited_relation(procno: ProcNo) -> Option<u32> {
         .then_some(tag.locktag_field2)
 }
 
-/// The same of any lock.
+/// A relation or another object, as a whole: its catalog, and its number there.
+pub type Object = (Oid, Oid);
+
+/// The same of any of these.
+pub fn awaited_object(procno: ProcNo) -> Option<Object> {
+    object_of(&awaited(procno)?)
+}
+
+/// The one that a lock is of.
+pub(super) fn object_of(tag: &pg_sys::LOCKTAG) -> Option<Object> {
+    match u32::from(tag.locktag_type) {
+        pg_sys::LockTagType::LOCKTAG_RELATION => {
+            Some((pg_sys::RelationRelationId, tag.locktag_field2.into()))
+        }
+        pg_sys::LockTagType::LOCKTAG_OBJECT if tag.locktag_field4 == 0 => {
+            Some((tag.locktag_field2.into(), tag.locktag_field3.into()))
+        }
+        _ => None,
+    }
+}
+
+/// The lock that the process in this slot waits for. A hint, too.
 pub(super) fn awaited(procno: ProcNo) -> Option<pg_sys::LOCKTAG> {
     if !is_waiting(procno) {
         return None;
@@ -109,14 +130,15 @@ pub fn waiters() -> Vec<ProcNo> {
     (0..count.cast_signed()).filter(|procno| is_waiting(*procno)).collect()
 }
 
-/// Whether this process' transaction has this very lock on the table.
-pub fn holds(table: Oid, mode: i32) -> bool {
-    compat::holds_lock(&tag_of(table), mode)
+/// Whether this process' transaction has this very lock on the object.
+pub fn holds(object: Object, mode: i32) -> bool {
+    compat::holds_lock(&tag_of_object(object), mode)
 }
 
 /// Whether this process' transaction has a lock on the table that keeps writers away.
 pub fn excludes_writers(table: Oid) -> bool {
-    (pg_sys::ShareLock..=pg_sys::AccessExclusiveLock).any(|mode| holds(table, mode.cast_signed()))
+    (pg_sys::ShareLock..=pg_sys::AccessExclusiveLock)
+        .any(|mode| holds((pg_sys::RelationRelationId, table), mode.cast_signed()))
 }
 
 /// The server's name for the lock of a table of this database.
@@ -129,6 +151,33 @@ pub fn tag_of(table: Oid) -> pg_sys::LOCKTAG {
         locktag_field4: 0,
         locktag_type: pg_sys::LockTagType::LOCKTAG_RELATION as u8,
         locktag_lockmethodid: pg_sys::DEFAULT_LOCKMETHOD as u8,
+    }
+}
+
+/// The same of any object of this database, or of a role.
+pub fn tag_of_object((class, oid): Object) -> pg_sys::LOCKTAG {
+    let tag = tag_of(oid);
+    if class == pg_sys::RelationRelationId {
+        return tag;
+    }
+    pg_sys::LOCKTAG {
+        locktag_field1: if class == pg_sys::AuthIdRelationId { 0 } else { tag.locktag_field1 },
+        locktag_field2: class.to_u32(),
+        locktag_field3: oid.to_u32(),
+        locktag_type: pg_sys::LockTagType::LOCKTAG_OBJECT as u8,
+        ..tag
+    }
+}
+
+/// Locks one until the running transaction ends.
+pub fn lock((class, oid): Object, mode: i32) {
+    // SAFETY: a lock of this transaction.
+    unsafe {
+        match class {
+            pg_sys::RelationRelationId => pg_sys::LockRelationOid(oid, mode),
+            pg_sys::AuthIdRelationId => pg_sys::LockSharedObject(class, oid, 0, mode),
+            _ => pg_sys::LockDatabaseObject(class, oid, 0, mode),
+        }
     }
 }
 
@@ -230,7 +279,7 @@ pub fn next_to(procno: ProcNo) -> Vec<ProcNo> {
 /// What keeps a process from its lock.
 #[derive(Debug)]
 pub enum Obstacle {
-    /// Those who have it; unless it is of a table or a user's advisory lock in this database, also those who wait for it already.
+    /// Those who have it; unless it is of an object or a user's advisory lock in this database, also those who wait for it already.
     Processes(Vec<ProcNo>),
     /// Nobody who has this lock, only these who wait for it already.
     Line(pg_sys::LOCKTAG, Vec<ProcNo>),
@@ -317,12 +366,12 @@ fn in_the_way_of(pid: i32) -> Vec<Blocker> {
             let Some(mine) = locks.iter().find(|lock| lock.pid == blocked.pid) else { continue };
             let wanted = conflicts_of(mine.waitLockMode);
             let tag = mine.locktag;
-            let has_line = Oid::from(tag.locktag_field1) == pg_sys::MyDatabaseId
+            let is_of_role = matches!(object_of(&tag), Some((pg_sys::AuthIdRelationId, _)));
+            let has_line = (is_of_role || Oid::from(tag.locktag_field1) == pg_sys::MyDatabaseId)
                 && match u32::from(tag.locktag_type) {
-                    pg_sys::LockTagType::LOCKTAG_RELATION => true,
                     // Others than 1 and 2 are no user's.
                     pg_sys::LockTagType::LOCKTAG_ADVISORY => matches!(tag.locktag_field4, 1 | 2),
-                    _ => false,
+                    _ => object_of(&tag).is_some(),
                 };
             // Members of one group of parallel workers never wait for each other.
             let others = |lock: &&pg_sys::LockInstanceData| {

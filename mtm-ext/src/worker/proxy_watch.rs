@@ -53,7 +53,9 @@ fn search(waiters: &[proc::ProcNo], all: &[Seen]) {
     let mut asked = Vec::new();
     for &waiter in waiters.iter().filter(|at| lockwait::waited_us(**at) >= timeouts::deadlock_us())
     {
-        let Some(table) = lockwait::awaited_relation(waiter) else { continue };
+        let Some(table) = lockwait::awaited_object(waiter).map(|(_, oid)| oid.to_u32()) else {
+            continue;
+        };
         let (blockers, passed) = (lockwait::next_to(waiter), proxies::passed_by(waiter, all));
         for one in all.iter().filter(|one| blockers.contains(&one.at) && !passed.contains(&one.pid))
         {

@@ -32,6 +32,7 @@ mod ddl;
 mod decided;
 mod defaults_of_others;
 mod definitions;
+mod dependency_waits;
 mod direct_changes;
 mod dropped_meanwhile;
 mod early;
@@ -243,6 +244,7 @@ const GROUPS: &[&[Check]] = &[
     many_rows::CHECKS,
     table_locks::CHECKS,
     object_waits::CHECKS,
+    dependency_waits::CHECKS,
     statements_in_triggers::CHECKS,
     advisory::CHECKS,
     fresh_reads::CHECKS,

@@ -2,7 +2,8 @@
 //! asked for as a row is (specs/adr/0305), before the statement locks anything that the other change needs here.
 
 use super::dependents::{Object, relation};
-use super::described::version;
+use super::object_names::Name;
+use super::targets::{self, Target};
 use super::{locker, new_names, signatures, tables};
 use crate::ddl::{grant_targets, temporary_dependencies};
 use crate::locks::row_wait::hash_name;
@@ -14,8 +15,6 @@ use pgrx::pg_sys::{self, NodeTag, ObjectType, Oid};
 
 /// Changes exclude each other.
 const ALTERS: Strength = Strength::NoKeyUpdate;
-/// These also exclude who creates something in the object.
-const REMOVES: Strength = Strength::Update;
 
 /// Asks for what a statement changes, but for the tables that it locks.
 ///
@@ -23,9 +22,11 @@ const REMOVES: Strength = Strength::Update;
 /// `stmt` is a utility statement that is about to run.
 pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
     // SAFETY: the caller's promise.
+    unsafe { await_dependents(stmt) };
+    // SAFETY: the caller's promise.
     let look = || unsafe {
-        let (objects, strength) = changed(stmt);
-        let mut keys = keys(objects, &aspect(stmt), |one, owner| may_change(tag(stmt), one, owner));
+        let mut keys =
+            keys(changed(stmt), &aspect(stmt), |one, owner| may_change(tag(stmt), one, owner));
         // What a schema has comes in each node's own order.
         if tag(stmt) == NodeTag::T_GrantStmt
             && (*stmt.cast::<pg_sys::GrantStmt>()).targtype
@@ -33,10 +34,10 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
         {
             keys.sort_unstable();
         }
-        (keys, strength)
+        keys
     };
     let (mut wanted, had) = (look(), (callbacks().rows_locked)());
-    while ask(&wanted.0, wanted.1) {
+    while ask(&wanted) {
         // Who was waited for may have dropped it, or put another one in its place.
         let now = look();
         if now == wanted {
@@ -44,6 +45,30 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
         }
         (callbacks().free_rows)(had);
         wanted = now;
+    }
+}
+
+/// Has proxies lock what a statement locks against those who make something that needs it. First, as the server does: whom
+/// they wait for may go on to change it.
+///
+/// # Safety
+/// As [`lock`].
+unsafe fn await_dependents(stmt: *const pg_sys::Node) {
+    // SAFETY: the caller's promise.
+    let unlocked: &[Oid] = match unsafe { tag(stmt) } {
+        NodeTag::T_DropStmt | NodeTag::T_DropRoleStmt | NodeTag::T_CreateFunctionStmt => &[],
+        NodeTag::T_RenameStmt | NodeTag::T_AlterObjectSchemaStmt => &[pg_sys::TypeRelationId],
+        NodeTag::T_AlterOwnerStmt => &[pg_sys::TypeRelationId, pg_sys::NamespaceRelationId],
+        _ => return,
+    };
+    // SAFETY: the caller's promise.
+    let objects =
+        unsafe { changed(stmt) }.into_iter().filter(|(class, _)| !unlocked.contains(class));
+    let targets: Vec<Target> = objects.filter_map(Target::object).collect();
+    if !targets.is_empty() {
+        locker::lock(targets, Policy::Wait);
+        // What they have made may go with it.
+        new_names::await_schema_changes();
     }
 }
 
@@ -70,24 +95,19 @@ fn exclude_lockers(mut objects: Vec<Object>, policy: Policy) {
     objects.retain(|one| {
         *one == relation(one.1) && tables::is_known_elsewhere(one.1) && rights::owns(one.1)
     });
-    let mut places: Vec<_> = objects.into_iter().map(|(_, table)| super::place(table, 0)).collect();
+    let mut places: Vec<_> =
+        objects.into_iter().map(|(_, table)| targets::place(table, 0)).collect();
     // One order for all nodes, which list a schema's tables each in its own.
     places
         .sort_unstable_by(|one, other| (&one.schema, &one.name).cmp(&(&other.schema, &other.name)));
     for place in places.iter().take_while(|_| (callbacks().takes_values)()) {
-        locker::stand_in_line(place, ALTERS, policy);
+        locker::stand_in_line(targets::line_of(place), ALTERS, policy);
     }
 }
 
-/// For a schema in which the user is about to create something.
-pub(super) fn keep_schema(schema: Oid) {
-    let keys = keys(vec![(pg_sys::NamespaceRelationId, schema)], b"", |_, _| true);
-    ask(&keys, Strength::KeyShare);
-}
-
 /// Whether other nodes had to be asked.
-fn ask(keys: &[u64], strength: Strength) -> bool {
-    keys.iter().filter(|key| new_names::ask(**key, strength) == Got::Asked).count() > 0
+fn ask(keys: &[u64]) -> bool {
+    keys.iter().filter(|key| new_names::ask(**key, ALTERS) == Got::Asked).count() > 0
 }
 
 /// Who may not must not keep others waiting.
@@ -107,33 +127,14 @@ fn may_change(statement: NodeTag, (class, object): Object, owner: Oid) -> bool {
     }
 }
 
-/// What other nodes call these objects. Left out is what they do not know, and what has no owner:
-/// that is a part of a table.
+/// The rows that stand for these objects, as far as other nodes know them.
 fn keys(objects: Vec<Object>, aspect: &[u8], counts: impl Fn(Object, Oid) -> bool) -> Vec<u64> {
     if objects.is_empty() {
         return Vec::new();
     }
-    // SAFETY: look-ups inside a transaction, which give null or a copy.
-    let key = |object @ (class, oid): Object, snapshot| unsafe {
-        let version = version(object, snapshot)?;
-        let owner = if class == pg_sys::AuthIdRelationId { oid } else { version.owner? };
-        let (schema, name) = version.name;
-        if schema.is_some_and(|schema| pg_sys::isAnyTempNamespace(schema)) || !counts(object, owner)
-        {
-            return None;
-        }
-        // With the owner, namesakes of two roles never wait for each other.
-        let place = [
-            aspect.to_vec(),
-            class.to_u32().to_le_bytes().to_vec(),
-            bytes(pg_sys::GetUserNameFromId(owner, true)),
-            schema.map(|schema| bytes(pg_sys::get_namespace_name(schema))).unwrap_or_default(),
-        ];
-        let name = match class {
-            pg_sys::ProcedureRelationId => signatures::text(&name?, &signatures::of_function(oid)?),
-            _ => name?,
-        };
-        Some(hash_name(&place.join(&0), &name))
+    let key = |object, snapshot| {
+        let name = Name::of(object, snapshot).filter(|name| counts(object, name.owner))?;
+        Some(hash_name(aspect, &name.key.to_le_bytes()))
     };
     catalog::as_committed(|snapshot| {
         objects.into_iter().filter_map(|object| key(object, snapshot)).collect()
@@ -165,10 +166,10 @@ unsafe fn aspect(stmt: *const pg_sys::Node) -> Vec<u8> {
 
 /// # Safety
 /// As [`lock`].
-unsafe fn changed(stmt: *const pg_sys::Node) -> (Vec<Object>, Strength) {
+unsafe fn changed(stmt: *const pg_sys::Node) -> Vec<Object> {
     // SAFETY: each arm reads the node as what its tag says; the parser has made each object for its kind.
     unsafe {
-        let removed = match tag(stmt) {
+        match tag(stmt) {
             NodeTag::T_DropStmt => {
                 let drop = &*stmt.cast::<pg_sys::DropStmt>();
                 elements(drop.objects)
@@ -188,20 +189,14 @@ unsafe fn changed(stmt: *const pg_sys::Node) -> (Vec<Object>, Strength) {
                 let alter = &*stmt.cast::<pg_sys::AlterObjectSchemaStmt>();
                 Vec::from_iter(named(alter.objectType, alter.object))
             }
-            NodeTag::T_GrantStmt => return (grant_targets::objects(stmt), ALTERS),
+            NodeTag::T_GrantStmt => grant_targets::objects(stmt),
             NodeTag::T_CommentStmt | NodeTag::T_SecLabelStmt => {
                 let mut objects = grant_targets::objects(stmt);
                 objects.retain(|one| *one != relation(one.1) || !tables::is_known_elsewhere(one.1));
-                return (objects, ALTERS);
+                objects
             }
-            _ => {
-                return (
-                    altered(stmt).map_or_else(|| altered_roles(stmt), |one| vec![one]),
-                    ALTERS,
-                );
-            }
-        };
-        (removed, REMOVES)
+            _ => altered(stmt).map_or_else(|| altered_roles(stmt), |one| vec![one]),
+        }
     }
 }
 
@@ -301,7 +296,7 @@ unsafe fn roles(names: Vec<*mut pg_sys::RoleSpec>) -> Vec<Object> {
     names.into_iter().filter(|name| !name.is_null()).map(|name| find(name.cast_const())).collect()
 }
 
-/// A relation that no proxy locks: an index, a composite type or a foreign table.
+/// A relation that no proxy locks: an index.
 ///
 /// # Safety
 /// Null, or a name of the parser.
@@ -309,7 +304,7 @@ unsafe fn unlocked(name: *const pg_sys::RangeVar) -> Option<Object> {
     // SAFETY: the caller's promise; look-ups that give 0 for what is missing.
     unsafe {
         let found = (!name.is_null()).then(|| look_up(name))?;
-        b"iIcf".contains(&(pg_sys::get_rel_relkind(found) as u8)).then_some(relation(found))
+        b"iI".contains(&(pg_sys::get_rel_relkind(found) as u8)).then_some(relation(found))
     }
 }
 

@@ -6,8 +6,7 @@ use crate::pg::parse::{bytes, tag};
 use pgrx::pg_sys::{self, DropBehavior, NodeTag, ObjectType, Oid};
 use std::ffi::CString;
 
-/// An object, as catalogs name it: its catalog, and its number there.
-pub(super) type Object = (Oid, Oid);
+pub(super) use crate::pg::lockwait::Object;
 
 pub(super) const fn relation(table: Oid) -> Object {
     (pg_sys::RelationRelationId, table)

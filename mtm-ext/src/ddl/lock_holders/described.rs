@@ -6,7 +6,7 @@ use crate::ddl::describe::{DEFAULTS, as_oid};
 use crate::ddl::temporary_dependencies as dependencies;
 use crate::ddl::{constants, references};
 use crate::pg::parse::bytes;
-use crate::pg::{catalog, lockwait};
+use crate::pg::{catalog, lockwait, xact};
 use crate::rows;
 use pgrx::pg_sys::{self, Oid};
 use std::collections::{BTreeSet, HashSet};
@@ -31,16 +31,8 @@ fn lock((class, object): Object, part: Part, mode: u32) {
 }
 
 /// Takes the lock for which the server waits before it drops the object.
-fn lock_existence((class, object): Object) {
-    let mode = pg_sys::AccessShareLock.cast_signed();
-    // SAFETY: a lock of this transaction.
-    unsafe {
-        match class {
-            pg_sys::RelationRelationId => pg_sys::LockRelationOid(object, mode),
-            pg_sys::AuthIdRelationId => pg_sys::LockSharedObject(class, object, 0, mode),
-            _ => pg_sys::LockDatabaseObject(class, object, 0, mode),
-        }
-    }
+fn lock_existence(object: Object) {
+    lockwait::lock(object, pg_sys::AccessShareLock.cast_signed());
 }
 
 /// What one version of an object's row says.
@@ -150,23 +142,27 @@ pub(in crate::ddl) fn lock_needed_names(objects: impl Iterator<Item = Object>) {
             new.extend(dependencies::newly_needed_by_parts(object));
         }
     }
-    lock_fields(&new);
+    with_fields(&new).for_each(|relation| lock_existence((pg_sys::RelationRelationId, relation)));
     all.extend(new);
     lock_names(all, objects.into_iter().collect());
 }
 
-/// Of the types among these objects: the text of a constant says neither what its fields are called, nor their types. Who
-/// changes one locks the relation that has it.
-fn lock_fields(objects: &[Object]) {
+/// The relations that have the fields of the types among these objects: the text of a constant says neither what they are
+/// called, nor their types. Who changes one locks its relation.
+fn with_fields(objects: &[Object]) -> impl Iterator<Item = Oid> {
     let types = objects.iter().filter(|(class, _)| *class == pg_sys::TypeRelationId);
     let types: BTreeSet<u32> = types.map(|(_, oid)| oid.to_u32()).collect();
-    for within in types.into_iter().flat_map(|one| rows::types_within(one.into())) {
-        // SAFETY: a cache look-up; 0 for a type without fields.
-        let relation = unsafe { pg_sys::get_typ_typrelid(within) };
-        if relation != pg_sys::InvalidOid {
-            lock_existence((pg_sys::RelationRelationId, relation));
-        }
-    }
+    let within = types.into_iter().flat_map(|one| rows::types_within(one.into()));
+    // SAFETY: a cache look-up; 0 for a type without fields.
+    within
+        .map(|of| unsafe { pg_sys::get_typ_typrelid(of) })
+        .filter(|one| *one != pg_sys::InvalidOid)
+}
+
+/// Locks those that these objects have come to need, as far as that means no wait.
+pub(super) fn try_to_lock_fields(objects: HashSet<Object>) {
+    let new: Vec<Object> = objects.into_iter().flat_map(dependencies::newly_needed).collect();
+    with_fields(&new).for_each(|relation| _ = xact::try_lock_for_reading(relation));
 }
 
 /// Before an object goes or moves: keeps the names of what it may be called after, as a function is after types and a rule

@@ -3,12 +3,12 @@
 //! Of those whose modes exclude each other only one node at a time asks for a table. Its proxies take the locks on the
 //! other nodes; the statement takes those of this node afterwards, as on one server.
 
+use super::dependents::Object;
 use super::links::{self, Links};
-use super::orders::{Answer, Lock, MOST_TABLES, Order};
+use super::orders::{Answer, Kind, Lock, MOST_TABLES, Order};
 use super::table_names::Place;
-use super::tables::Table;
-use super::{expire, place, serves};
-use crate::locks::row_wait;
+use super::targets::Target;
+use super::{expire, serves};
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::{lockwait, proc, shmem, timeouts};
 use crate::report;
@@ -16,7 +16,7 @@ use core::cell::{Cell, RefCell};
 use mtm_core::{Gid, Instant};
 use mtm_node::lock_manager::{Awaiting, Locker, Purpose, Row, Strength, Used};
 use pgrx::PgSqlErrorCode;
-use pgrx::pg_sys::{self, Oid};
+use pgrx::pg_sys;
 use std::collections::HashMap;
 
 /// How often to look at all proxies, and who is still a member, in microseconds.
@@ -28,15 +28,15 @@ const RELEASE_US: u64 = 250_000;
 struct Statement {
     number: u64,
     part: pg_sys::SubTransactionId,
-    tables: Vec<Oid>,
+    objects: Vec<Object>,
 }
 
 thread_local! {
     static LINKS: RefCell<Links> = RefCell::default();
     /// Those of the running transaction.
     static STATEMENTS: RefCell<Vec<Statement>> = const { RefCell::new(Vec::new()) };
-    /// The modes in which its proxies have each table, with the statement that has asked.
-    static HELD: RefCell<HashMap<Oid, Vec<(u64, i32)>>> = RefCell::default();
+    /// The modes in which its proxies have each object, with the statement that has asked.
+    static HELD: RefCell<HashMap<Object, Vec<(u64, i32)>>> = RefCell::default();
     /// The number of this process' last statement that has asked.
     static NUMBER: Cell<u64> = const { Cell::new(0) };
     /// Whether the running transaction is a locker.
@@ -60,15 +60,14 @@ pub(super) fn is_on() -> bool {
     LOCKS.get() || (callbacks().locks_rows)()
 }
 
-/// Locks a statement's tables on the other nodes. An ERROR if that cannot be, as the server's own.
-pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
-    tables.retain(|table| !is_held(table));
-    if tables.is_empty() {
+/// Locks these on the other nodes. An ERROR if that cannot be, as the server's own.
+pub(super) fn lock(mut targets: Vec<Target>, policy: Policy) {
+    targets.retain(|target| !is_held(target));
+    if targets.is_empty() {
         return;
     }
-    let places: Vec<(Place, bool)> =
-        tables.iter().map(|table| (place(table.oid, table.mode), table.may_lock)).collect();
-    let used = used(&tables);
+    let places: Vec<_> = targets.iter().map(|target| (target.place.clone(), target.kind)).collect();
+    let used = used(&targets);
     let mut since_waits = None;
     LOCKS.set(true);
     loop {
@@ -76,8 +75,8 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
         NUMBER.set(number);
         // SAFETY: reads the state of this process' transaction.
         let part = unsafe { pg_sys::GetCurrentSubTransactionId() };
-        let oids = tables.iter().map(|table| table.oid).collect();
-        STATEMENTS.with_borrow_mut(|all| all.push(Statement { number, part, tables: oids }));
+        let objects = targets.iter().map(|target| target.object).collect();
+        STATEMENTS.with_borrow_mut(|all| all.push(Statement { number, part, objects }));
         let members = shmem::other_members();
         for node in LINKS.with_borrow_mut(|links| links.missing(members)) {
             if let Ok(link) = links::connect(node) {
@@ -85,10 +84,14 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
             }
         }
         let (ticket, since) = shmem::row_locks(|locks| {
-            locks.begin_statement(me(), tables.iter().map(|table| table.oid.to_u32()), used);
+            locks.begin_statement(
+                me(),
+                targets.iter().map(|target| target.object.1.to_u32()),
+                used,
+            );
             locks.begin_locking(me(), members)
         });
-        exclude_lockers(&places, policy);
+        exclude_lockers(&targets, policy);
         let goes_first = shmem::row_locks(|locks| {
             locks.await_proxies(me(), Some(since));
             locks.goes_first(me())
@@ -97,14 +100,14 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
         let locker = Locker { ticket, steps_back: used == Used::Not, goes_first };
         let waits = policy == Policy::Wait;
         let has_all = places.chunks(MOST_TABLES).all(|some| {
-            send(&Order::Lock(Lock { locker, number, waits, tables: some.to_vec() }));
+            send(&Order::Lock(Lock { locker, number, waits, places: some.to_vec() }));
             await_answers(&mut since_waits, &some[0].0)
         });
         shmem::row_locks(|locks| locks.await_proxies(me(), None));
         if has_all {
             return HELD.with_borrow_mut(|held| {
-                for table in tables.iter().filter(|table| table.may_lock) {
-                    held.entry(table.oid).or_default().push((number, table.mode));
+                for target in targets.iter().filter(|target| target.kind != Kind::Users) {
+                    held.entry(target.object).or_default().push((number, target.mode()));
                 }
             });
         }
@@ -114,8 +117,9 @@ pub(super) fn lock(mut tables: Vec<Table>, policy: Policy) {
 }
 
 /// What this transaction has done with them, by its locks on this node.
-fn used(tables: &[Table]) -> Used {
-    let is_had = |mode: &u32| tables.iter().any(|one| lockwait::holds(one.oid, mode.cast_signed()));
+fn used(targets: &[Target]) -> Used {
+    let is_had =
+        |mode: &u32| targets.iter().any(|one| lockwait::holds(one.object, mode.cast_signed()));
     match (1..=pg_sys::AccessExclusiveLock).rfind(is_had) {
         None => Used::Not,
         Some(pg_sys::AccessShareLock | pg_sys::RowShareLock) => Used::Read,
@@ -123,28 +127,26 @@ fn used(tables: &[Table]) -> Used {
     }
 }
 
-/// Whether the proxies keep everybody from the table whom this lock would.
-fn is_held(table: &Table) -> bool {
+/// Whether the proxies keep everybody out whom this lock would.
+fn is_held(target: &Target) -> bool {
     HELD.with_borrow(|held| {
-        let modes = held.get(&table.oid).into_iter().flatten();
+        let modes = held.get(&target.object).into_iter().flatten();
         let kept_out = modes.fold(0, |all, (_, mode)| all | lockwait::conflicts_of(*mode));
-        lockwait::conflicts_of(table.mode) & !kept_out == 0
+        lockwait::conflicts_of(target.mode()) & !kept_out == 0
     })
 }
 
 /// Waits for the lockers of other nodes that are in the way.
-fn exclude_lockers(places: &[(Place, bool)], policy: Policy) {
-    for (place, _) in places.iter().filter(|(_, may_lock)| *may_lock) {
-        if stand_in_line(place, strength(place.mode), policy) == Got::Busy {
+fn exclude_lockers(targets: &[Target], policy: Policy) {
+    for Target { place, line, .. } in targets {
+        if line.is_some_and(|line| stand_in_line(line, strength(place.mode), policy) == Got::Busy) {
             refuse(place);
         }
     }
 }
 
-/// Asks for the row that stands for a table.
-pub(super) fn stand_in_line(place: &Place, strength: Strength, policy: Policy) -> Got {
-    // No row has this name: those of rows are hashes of their keys in a table without it.
-    let name = row_wait::hash_name(&[&place.schema[..], b"\0"].concat(), &place.name);
+/// Asks for the row of this name, which stands for a table or another object.
+pub(super) fn stand_in_line(name: u64, strength: Strength, policy: Policy) -> Got {
     let got = (callbacks().lock_row)(Row::whole(name), (strength, Purpose::Hold), policy);
     if got == Got::Asked {
         // No lock of the server would wait for the end of a GRANT here.
@@ -218,8 +220,8 @@ fn release(is_first: impl Fn(&Statement) -> bool) {
     let Some(gone) = gone else { return };
     let from = gone[0].number;
     HELD.with_borrow_mut(|held| {
-        for table in gone.iter().flat_map(|statement| &statement.tables) {
-            held.entry(*table).or_default().retain(|(number, _)| *number < from);
+        for object in gone.iter().flat_map(|statement| &statement.objects) {
+            held.entry(*object).or_default().retain(|(number, _)| *number < from);
         }
     });
     shmem::row_locks(|locks| {

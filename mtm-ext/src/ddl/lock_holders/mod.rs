@@ -10,6 +10,7 @@ mod described;
 mod links;
 mod locker;
 mod new_names;
+mod object_names;
 mod objects;
 mod on_peer;
 mod orders;
@@ -19,6 +20,7 @@ mod sessions;
 mod signatures;
 mod table_names;
 mod tables;
+mod targets;
 mod uncompared;
 mod views;
 
@@ -43,6 +45,7 @@ use pgrx::{PgSqlErrorCode, ereport};
 use sessions::Sessions;
 use std::collections::BTreeSet;
 use table_names::Place;
+use targets::{Target, place};
 
 /// How often to wait at most: meanwhile others may have come.
 const ROUNDS: usize = 5;
@@ -107,7 +110,7 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
     }
     // What is done CONCURRENTLY takes its locks on each node itself.
     if locker::is_on() && !tables.are_beside_writers {
-        locker::lock(tables.all, if nowait { Policy::Ask } else { Policy::Wait });
+        locker::lock(Target::all(tables), if nowait { Policy::Ask } else { Policy::Wait });
         // SAFETY: the caller's promise.
         unsafe {
             if new_names::follows_table(stmt) {
@@ -178,10 +181,14 @@ pub(super) unsafe fn lock_renamed_role(stmt: *const pg_sys::Node) {
     unsafe { tables::lock_renamed_role(stmt) }
 }
 
-/// A name that this transaction has given to it means nothing on other nodes yet, or somebody else's table.
-fn place(table: Oid, mode: i32) -> Place {
-    let (schema, name) = crate::pg::catalog::names_elsewhere(table);
-    Place { schema, name, mode: mode as u8 }
+/// After a statement of this session's user: takes now what its COMMIT will need of the row types that it has named. Who
+/// came to change one meanwhile would have its relation, and wait for this transaction.
+pub(super) fn keep_fields(effects: &super::effects::Effects) {
+    if locker::is_on() {
+        described::try_to_lock_fields(
+            effects.0.iter().map(|one| (one.class, one.object)).collect(),
+        );
+    }
 }
 
 fn serves() -> bool {
@@ -220,6 +227,6 @@ fn expire(node: NodeId) -> ! {
         ERROR,
         PgSqlErrorCode::ERRCODE_LOCK_NOT_AVAILABLE,
         "canceling statement due to lock timeout",
-        format!("A transaction on node {node} uses the table.")
+        format!("A transaction on node {node} uses the object.")
     );
 }

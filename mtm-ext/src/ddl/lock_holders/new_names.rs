@@ -5,7 +5,8 @@ use super::signatures::{self, Signature};
 use crate::locks::row_wait::hash_name;
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::parse::{bytes, c_text, look_up, tag};
-use crate::pg::{catalog, compat};
+use crate::pg::{catalog, compat, lockwait};
+use crate::report;
 use mtm_node::lock_manager::{Purpose, Row, Strength};
 use mtm_node::reach::Reach;
 use pgrx::pg_sys::{self, NodeTag, Oid};
@@ -35,9 +36,11 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) -> bool {
         } {
             return false;
         }
-        // SAFETY: the caller's promise. For these the server locks the table only.
-        if !matches!(unsafe { tag(stmt) }, NodeTag::T_IndexStmt | NodeTag::T_RenameStmt) {
-            super::definitions::keep_schema(schema);
+        // SAFETY: the caller's promise.
+        unsafe {
+            if !keep_schema(schema, tag(stmt)) {
+                return lock(stmt);
+            }
         }
     }
     if name.is_taken() {
@@ -49,6 +52,36 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) -> bool {
         (callbacks().free_rows)(had);
     }
     is_late
+}
+
+/// Takes the server's lock of the schema, before the name: who drops that may make both anew. Returns whether it is still
+/// called the same.
+fn keep_schema(schema: Oid, statement: NodeTag) -> bool {
+    use NodeTag::{T_CreateDomainStmt, T_CreateEnumStmt, T_CreateFunctionStmt, T_CreateRangeStmt};
+    // For these the server locks the table only.
+    if matches!(statement, NodeTag::T_IndexStmt | NodeTag::T_RenameStmt) {
+        return true;
+    }
+    let before = name_of(schema);
+    lockwait::lock((pg_sys::NamespaceRelationId, schema), pg_sys::AccessShareLock.cast_signed());
+    let now = name_of(schema);
+    // For a relation the server looks for the schema again.
+    if now.is_empty()
+        && matches!(
+            statement,
+            T_CreateFunctionStmt | T_CreateEnumStmt | T_CreateRangeStmt | T_CreateDomainStmt
+        )
+    {
+        let state = pgrx::PgSqlErrorCode::ERRCODE_UNDEFINED_OBJECT;
+        report::error(state, "referenced schema was concurrently dropped", "", "");
+    }
+    now == before
+}
+
+/// Empty if it is gone.
+fn name_of(schema: Oid) -> Vec<u8> {
+    // SAFETY: a look-up inside a transaction; null or a copy.
+    unsafe { bytes(pg_sys::get_namespace_name(schema)) }
 }
 
 /// Whether the server locks a table before it takes the statement's name: that of an index, a parent, or what is renamed.
@@ -204,17 +237,15 @@ impl Name {
     }
 
     fn key(&self) -> u64 {
-        // SAFETY: a look-up inside a transaction; null or a copy.
-        let name_of = |schema: &Oid| unsafe { bytes(pg_sys::get_namespace_name(*schema)) };
         match self {
             Self::Schema(name) => hash_name(name, b""),
             Self::Extension(name) => hash_name(b"", name),
             // No user's schema is called so.
             Self::Role(name) => hash_name(b"pg_authid", name),
             Self::Function(Signature { schema, name, arguments }) => {
-                hash_name(&name_of(schema), &signatures::text(name, arguments))
+                hash_name(&name_of(*schema), &signatures::text(name, arguments))
             }
-            Self::Within(schema, name) => hash_name(&name_of(schema), name),
+            Self::Within(schema, name) => hash_name(&name_of(*schema), name),
         }
     }
 }

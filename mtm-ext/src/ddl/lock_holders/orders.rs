@@ -28,8 +28,41 @@ pub(super) struct Lock {
     pub(super) number: u64,
     /// Not with NOWAIT.
     pub(super) waits: bool,
-    /// Each with whether it is to be locked; of others only the users are waited for.
-    pub(super) tables: Vec<(Place, bool)>,
+    pub(super) places: Vec<(Place, Kind)>,
+}
+
+/// What a proxy is to find at a place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// A table whose users it only waits for.
+    Users,
+    Table,
+    /// Another object, by its catalog and the key of its name.
+    Object(u32, u64),
+}
+
+impl Kind {
+    fn encode(self, w: &mut Writer<'_>) {
+        match self {
+            Self::Users => w.u8(0),
+            Self::Table => w.u8(1),
+            Self::Object(class, key) => {
+                w.u8(2);
+                w.u32(class);
+                w.u64(key);
+            }
+        }
+    }
+
+    fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let unknown = r.error(DecodeErrorKind::Unknown("kind of a lock"));
+        match r.u8()? {
+            0 => Ok(Self::Users),
+            1 => Ok(Self::Table),
+            2 => Ok(Self::Object(r.u32()?, r.u64()?)),
+            _ => Err(unknown),
+        }
+    }
 }
 
 /// From a proxy to its locker, in one byte.
@@ -62,17 +95,17 @@ impl Order {
         let mut bytes = Vec::new();
         let mut w = Writer::new(&mut bytes);
         match self {
-            Self::Lock(Lock { locker, number, waits, tables }) => {
+            Self::Lock(Lock { locker, number, waits, places }) => {
                 w.u8(b'l');
                 locker.ticket.encode(&mut w);
                 w.u8(u8::from(locker.steps_back));
                 w.u8(u8::from(locker.goes_first));
                 w.u64(*number);
                 w.u8(u8::from(*waits));
-                w.u32(tables.len() as u32);
-                for (place, is_locked) in tables {
+                w.u32(places.len() as u32);
+                for (place, kind) in places {
                     place.encode(&mut w);
-                    w.u8(u8::from(*is_locked));
+                    kind.encode(&mut w);
                 }
             }
             Self::Firm => w.u8(b'f'),
@@ -98,11 +131,11 @@ impl Order {
                     steps_back: r.u8()? != 0,
                     goes_first: r.u8()? != 0,
                 };
-                let (number, waits, mut tables) = (r.u64()?, r.u8()? != 0, Vec::new());
+                let (number, waits, mut places) = (r.u64()?, r.u8()? != 0, Vec::new());
                 for _ in 0..r.u32()? {
-                    tables.push((Place::decode(&mut r)?, r.u8()? != 0));
+                    places.push((Place::decode(&mut r)?, Kind::decode(&mut r)?));
                 }
-                Self::Lock(Lock { locker, number, waits, tables })
+                Self::Lock(Lock { locker, number, waits, places })
             }
             b'f' => Self::Firm,
             b'r' => Self::Release(r.u64()?),
@@ -128,7 +161,9 @@ mod tests {
             goes_first: false,
         };
         let place = Place { schema: b"public".to_vec(), name: b"a b".to_vec(), mode: 8 };
-        let lock = Lock { locker, number: 3, waits: false, tables: vec![(place, true)] };
+        let places =
+            [Kind::Users, Kind::Table, Kind::Object(1247, 9)].map(|kind| (place.clone(), kind));
+        let lock = Lock { locker, number: 3, waits: false, places: places.into() };
         let gid = Gid { origin: node, xid: Xid(7), generation: GenNum(2) };
         for order in [Order::Lock(lock), Order::Firm, Order::Release(1), Order::Commits(gid)] {
             let bytes = order.encode();

@@ -2,10 +2,11 @@
 //!
 //! Its locks are those of a session. So it is in no transaction while it has them, and keeps no row from being removed.
 
-use super::on_peer::find;
-use super::orders::{Answer, Lock, Order};
+use super::dependents::{Object, relation};
+use super::orders::{Answer, Kind, Lock, Order};
 use super::sessions::IDLE_US;
 use super::table_names::Place;
+use super::{object_names, on_peer};
 use crate::locks::proxies;
 use crate::pg::conn::MARK;
 use crate::pg::{bgworker, lockwait, pipe, proc, session, shmem, sys, xact};
@@ -13,8 +14,8 @@ use core::cell::OnceCell;
 use core::panic::AssertUnwindSafe;
 use mtm_core::Instant;
 use mtm_node::lock_manager::{Proxy, table_bit};
+use pgrx::pg_sys;
 use pgrx::pg_sys::BackendState::{STATE_IDLE, STATE_IDLEINTRANSACTION, STATE_RUNNING};
-use pgrx::pg_sys::{self, Oid};
 use std::ffi::{CStr, CString};
 
 /// So long NOWAIT waits all the same, in microseconds: what a client has just committed elsewhere ends here later.
@@ -28,7 +29,7 @@ const HEIR_US: u64 = 1_000;
 #[derive(Clone, Copy)]
 struct Held {
     number: u64,
-    table: Oid,
+    object: Object,
     mode: i32,
     went_first: bool,
 }
@@ -134,15 +135,15 @@ fn carry_out(order: &Order, held: &mut Vec<Held>) {
 
 fn release(held: &mut Vec<Held>, from: u64) {
     let kept = held.partition_point(|one| one.number < from);
-    held.drain(kept..).rev().for_each(|one| unlock(one.table, one.mode));
+    held.drain(kept..).rev().for_each(|one| unlock(one.object, one.mode));
     with_proxy(|proxy| proxy.tentative = 0);
     if held.is_empty() {
         end();
     }
 }
 
-fn unlock(table: Oid, mode: i32) {
-    let tag = lockwait::tag_of(table);
+fn unlock(object: Object, mode: i32) {
+    let tag = lockwait::tag_of_object(object);
     // SAFETY: a lock that this session has.
     unsafe { pg_sys::LockRelease(&raw const tag, mode, true) };
 }
@@ -170,24 +171,25 @@ fn lock(order: &Lock, held: &mut Vec<Held>) -> Answer {
     report(STATE_RUNNING);
     let until = (!order.waits).then(|| proc::now().plus_us(GRACE_US));
     xact::begin();
-    let mut answers = order.tables.iter().map(|(place, is_locked)| {
+    let mut answers = order.places.iter().map(|(place, kind)| {
         let mode = i32::from(place.mode);
-        if !is_locked {
-            return find(place)
+        if *kind == Kind::Users {
+            return on_peer::find(place)
                 .filter(|table| lockwait::has_users(*table, mode))
                 .map_or(Ok(()), |table| wait(|| lockwait::wait_for_users(table, mode)));
         }
         // Tables share their bits. A lock that went first must not become tentative by another one: nothing else keeps
         // the locker out whom it has passed.
-        let bit = |table: Oid| table_bit(table.to_u32());
-        let is_firm = |table| {
+        let bit = |object: Object| table_bit(object.1.to_u32());
+        let is_firm = |object| {
             let mut earlier = held.iter().filter(|one| one.number < order.number);
-            earlier.any(|one| one.table == table || one.went_first && bit(one.table) == bit(table))
+            earlier
+                .any(|one| one.object == object || one.went_first && bit(one.object) == bit(object))
         };
-        let table = lock_named(place, until, is_firm)?;
-        held.extend(table.map(|table| Held {
+        let object = lock_named(place, *kind, until, is_firm)?;
+        held.extend(object.map(|object| Held {
             number: order.number,
-            table,
+            object,
             mode,
             went_first: order.locker.goes_first,
         }));
@@ -198,28 +200,29 @@ fn lock(order: &Lock, held: &mut Vec<Held>) -> Answer {
     answer
 }
 
-/// Locks the table that has this name when the lock is given, if there is one. With NOWAIT it tries `until` then.
+/// Locks the object that has this name when the lock is given, if there is one. With NOWAIT it tries `until` then.
 fn lock_named(
     place: &Place,
+    kind: Kind,
     until: Option<Instant>,
-    is_firm: impl Fn(Oid) -> bool,
-) -> Result<Option<Oid>, Answer> {
+    is_firm: impl Fn(Object) -> bool,
+) -> Result<Option<Object>, Answer> {
     let mode = i32::from(place.mode);
-    while let Some(table) = find(place) {
-        let tag = lockwait::tag_of(table);
+    while let Some(object) = find(place, kind) {
+        let tag = lockwait::tag_of_object(object);
         // SAFETY: inside a transaction; the mode is one of the server's.
         let acquire = |waits: bool| unsafe {
             pg_sys::LockAcquire(&raw const tag, mode, true, !waits)
                 != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
         };
-        if !is_firm(table) {
-            with_proxy(|proxy| proxy.tentative |= table_bit(table.to_u32()));
+        if !is_firm(object) {
+            with_proxy(|proxy| proxy.tentative |= table_bit(object.1.to_u32()));
         }
         while !acquire(false) {
             match until {
                 None => {
                     // It may get the lock in the moment in which its wait is cancelled.
-                    let has = || lockwait::holds(table, mode);
+                    let has = || lockwait::holds(object, mode);
                     wait(|| _ = has() || acquire(true))
                         .or_else(|answer| has().then_some(()).ok_or(answer))?;
                     break;
@@ -230,12 +233,21 @@ fn lock_named(
         }
         // SAFETY: as the server does after each lock.
         unsafe { pg_sys::AcceptInvalidationMessages() };
-        if find(place) == Some(table) {
-            return Ok(Some(table));
+        if find(place, kind) == Some(object) {
+            return Ok(Some(object));
         }
-        unlock(table, mode);
+        unlock(object, mode);
     }
     Ok(None)
+}
+
+fn find(place: &Place, kind: Kind) -> Option<Object> {
+    match kind {
+        Kind::Users | Kind::Table => on_peer::find(place).map(relation),
+        Kind::Object(class, key) => {
+            object_names::find(class.into(), &place.schema, &place.name, key)
+        }
+    }
 }
 
 /// Runs `body`, which waits for a lock, until the locker says something else or has gone.

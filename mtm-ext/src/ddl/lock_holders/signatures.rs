@@ -75,6 +75,34 @@ pub(super) fn of_function(function: Oid) -> Option<Vec<Oid>> {
     }
 }
 
+/// The same of an operator, with 0 for one that it lacks.
+pub(super) fn of_operator(operator: Oid) -> Option<Vec<Oid>> {
+    // SAFETY: a cache look-up, released here; a row of pg_operator has this layout.
+    unsafe {
+        let row =
+            pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::OPEROID as i32, operator.into());
+        let form = &*pg_sys::GETSTRUCT(row.as_mut()?).cast::<pg_sys::FormData_pg_operator>();
+        let types = vec![form.oprleft, form.oprright];
+        pg_sys::ReleaseSysCache(row);
+        Some(types)
+    }
+}
+
+/// The functions of all schemas that have this name.
+pub(super) fn functions_called(name: &core::ffi::CStr) -> Vec<Oid> {
+    let (cache, none) =
+        (pg_sys::SysCacheIdentifier::PROCNAMEARGSNSP as i32, pg_sys::Datum::from(0));
+    // SAFETY: the first key of that cache. The list has so many rows, which begin with their OID, and is released here.
+    unsafe {
+        let list = pg_sys::SearchSysCacheList(cache, 1, name.as_ptr().into(), none, none);
+        let rows = (*list).members.as_slice((*list).n_members.unsigned_abs() as usize).iter();
+        let found =
+            rows.map(|row| *pg_sys::GETSTRUCT(&raw mut (**row).tuple).cast::<Oid>()).collect();
+        pg_sys::ReleaseCatCacheList(list);
+        found
+    }
+}
+
 /// A text that is no other object's name.
 pub(super) fn text(name: &[u8], arguments: &[Oid]) -> Vec<u8> {
     let how = (pg_sys::FORMAT_TYPE_FORCE_QUALIFY | pg_sys::FORMAT_TYPE_ALLOW_INVALID) as u16;

@@ -40,6 +40,10 @@ pub(super) struct Tables {
     pub(super) all: Vec<Table>,
     /// It changes them CONCURRENTLY.
     pub(super) are_beside_writers: bool,
+    /// What it locks with all its parts: what it drops, row types whose fields change, and enums whose names do.
+    pub(super) wholes: Vec<Object>,
+    /// A DROP locks all that needs them, too, before it looks for the word CASCADE.
+    pub(super) drops: bool,
 }
 
 impl Tables {
@@ -105,6 +109,7 @@ impl Tables {
                 NodeTag::T_RenameStmt => {
                     let rename = &*stmt.cast::<pg_sys::RenameStmt>();
                     let table = tables.named(rename.relation, ALL, 0);
+                    tables.composite(rename.renameType, rename.object);
                     if rename.renameType == ObjectType::OBJECT_ATTRIBUTE {
                         tables.found(dependents::TYPED, relation(table), b"", ALL);
                     }
@@ -117,6 +122,10 @@ impl Tables {
                 NodeTag::T_AlterObjectSchemaStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterObjectSchemaStmt>();
                     tables.named(alter.relation, ALL, 0);
+                }
+                NodeTag::T_AlterOwnerStmt => {
+                    let alter = &*stmt.cast::<pg_sys::AlterOwnerStmt>();
+                    tables.composite(alter.objectType, alter.object);
                 }
                 _ => {}
             }
@@ -318,6 +327,7 @@ impl Tables {
             }
             return;
         }
+        self.drops = true;
         let is_relation = matches!(
             drop.removeType,
             ObjectType::OBJECT_TABLE
@@ -344,6 +354,7 @@ impl Tables {
                 };
                 let object = object.filter(|(_, object)| *object != pg_sys::InvalidOid);
                 if let Some(object) = object.filter(may) {
+                    self.wholes.push(object);
                     if is_relation {
                         self.dropped_relation(object.1);
                     }
@@ -388,6 +399,10 @@ impl Tables {
             // SAFETY: the caller's promise.
             if let Some((_, of)) = unsafe { dependents::named(kind, object) } {
                 self.with_columns_of(of, mode);
+                // SAFETY: a cache look-up.
+                if unsafe { pg_sys::type_is_enum(of) } {
+                    self.wholes.push((pg_sys::TypeRelationId, of));
+                }
             }
         }
     }
@@ -648,7 +663,7 @@ pub(super) unsafe fn lock_renamed_role(stmt: *const pg_sys::Node) {
     }
 }
 
-/// Whether sessions of other nodes may be using it: a table, view or sequence that is neither temporary nor made in
+/// Whether sessions of other nodes may be using it: a relation that is neither an index, temporary nor made in
 /// this very transaction.
 pub(super) fn is_known_elsewhere(table: Oid) -> bool {
     if table.to_u32() < pg_sys::FirstNormalObjectId {
@@ -662,7 +677,7 @@ pub(super) fn is_known_elsewhere(table: Oid) -> bool {
             return false;
         }
         let form = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_class>();
-        let mut known = b"rpvmS".contains(&(form.relkind as u8))
+        let mut known = b"rpvmScf".contains(&(form.relkind as u8))
             && form.relpersistence as u8 != pg_sys::RELPERSISTENCE_TEMP;
         if known && catalog::is_written_now(row) {
             let relation = pg_sys::RelationIdGetRelation(table);

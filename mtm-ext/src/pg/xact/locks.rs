@@ -3,7 +3,7 @@
 use super::catalogs::is_catalog;
 use super::process::my_database;
 use crate::pg::compat;
-use crate::pg::lockwait::tag_of;
+use crate::pg::lockwait::{Object, object_of, tag_of};
 use crate::pg::proc::{self, ProcNo};
 use pgrx::pg_sys;
 
@@ -159,17 +159,17 @@ fn main_locks(mode: u32, relations: &mut Vec<pg_sys::Oid>) {
     });
 }
 
-/// The tables that the process with this pid and slot has locked more strongly than writers do, and how.
-pub fn tables_locked_by(at: ProcNo, pid: i32) -> Vec<(pg_sys::Oid, i32)> {
-    let mut tables = Vec::new();
+/// What the process with this pid and slot has locked more strongly than writers do, and how.
+pub fn objects_locked_by(at: ProcNo, pid: i32) -> Vec<(Object, i32)> {
+    let mut objects = Vec::new();
     each_lock_of(at, |tag, held| {
-        if u32::from(tag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION {
+        if let Some(object) = object_of(tag) {
             let modes = (pg_sys::ShareUpdateExclusiveLock..=pg_sys::AccessExclusiveLock).rev();
             let modes = modes.filter(|mode| held & 1 << mode != 0);
-            tables.extend(modes.map(|mode| (tag.locktag_field2.into(), mode.cast_signed())));
+            objects.extend(modes.map(|mode| (object, mode.cast_signed())));
         }
     });
-    if proc::pid_of(at) == pid { tables } else { Vec::new() }
+    if proc::pid_of(at) == pid { objects } else { Vec::new() }
 }
 
 /// Runs `each` with the tag and the modes of every lock that this process holds in the main table.

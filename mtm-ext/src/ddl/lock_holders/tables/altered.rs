@@ -1,7 +1,7 @@
-//! The tables that ALTER TABLE and ALTER INDEX lock.
+//! The tables that ALTER TABLE, ALTER INDEX and ALTER TYPE lock.
 
 use super::dependents::{self, relation};
-use super::{ALL, CHANGES, INDEX, PARTNERS, REFERRING, ROWS, Tables, ask};
+use super::{ALL, CHANGES, INDEX, PARTNERS, REFERRING, ROWS, Tables, ask, is_known_elsewhere};
 use crate::pg::parse::{bytes, elements, look_up};
 use pgrx::pg_sys::{self, AlterTableType, ObjectType, Oid};
 
@@ -34,6 +34,21 @@ impl Tables {
         }
     }
 
+    /// The relation of a composite type.
+    ///
+    /// # Safety
+    /// `object` is what the parser makes for this kind, which may be another one.
+    pub(super) unsafe fn composite(&mut self, kind: ObjectType::Type, object: *mut pg_sys::Node) {
+        // SAFETY: the caller's promise; a cache look-up, which gives 0 for other types.
+        unsafe {
+            if kind == ObjectType::OBJECT_TYPE
+                && let Some((_, of)) = dependents::named(kind, object)
+            {
+                self.own(pg_sys::get_typ_typrelid(of), ALL);
+            }
+        }
+    }
+
     /// For an index that is locked against everybody, which no proxy can do: whoever plans a query of its table opens it.
     fn table_of_index(&mut self, index: Oid) {
         // SAFETY: a cache look-up; 0 is the table of what is no index.
@@ -46,6 +61,13 @@ impl Tables {
         // SAFETY: the caller's promise: each kind of command comes with its own node.
         unsafe {
             let (whole, name) = (relation(table), bytes(command.name));
+            if matches!(
+                command.subtype,
+                AlterTableType::AT_AddColumn | AlterTableType::AT_AlterColumnType
+            ) && is_known_elsewhere(table)
+            {
+                self.wholes.push((pg_sys::TypeRelationId, pg_sys::get_rel_type_id(table)));
+            }
             match command.subtype {
                 AlterTableType::AT_AddColumn | AlterTableType::AT_AddConstraint => {
                     self.referred(command.def);

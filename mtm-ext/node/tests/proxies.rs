@@ -152,12 +152,14 @@ impl World {
             Found::Deadlock => _ = self.gave_way.insert(t),
             Found::GoesFirst => _ = self.went_first.insert(t),
             Found::Wait(nodes, message) => self.send((nodes, message)),
-            Found::NoWait if wait.is_some() => match self.manager(node).met(proxy, TABLE, search) {
-                Met::Deadlock => _ = self.gave_way.insert(t),
-                Met::Passes => _ = self.went_first.insert(t),
-                Met::Wait(nodes, message) => self.send((nodes, message)),
-                Met::Enough => {}
-            },
+            Found::NoWait if wait.is_some() => {
+                match self.manager(node).met(proxy, TABLE, search, false) {
+                    Met::Deadlock => _ = self.gave_way.insert(t),
+                    Met::Passes => _ = self.went_first.insert(t),
+                    Met::Wait(nodes, message) => self.send((nodes, message)),
+                    Met::Enough => {}
+                }
+            }
             Found::NoWait | Found::Enough => {}
         }
     }
@@ -316,4 +318,19 @@ fn nobody_passes_who_goes_first() {
     locks.begin_proxy(MOST, first).tentative = table_bit(TABLE);
     assert!(!locks.proxy(MOST).unwrap().is_tentative(TABLE));
     assert!(!locks.begin_proxy(MOST, Locker { goes_first: false, ..first }).is_tentative(TABLE));
+}
+
+#[test]
+fn a_circle_within_one_server_gets_no_second_victim() {
+    for (is_back, met) in [(false, Met::Deadlock), (true, Met::Enough)] {
+        let mut world = World::new();
+        let (ticket, _) = world.manager(1).begin_locking(0, NodeSet::only(id(0)));
+        let mut locks = world.manager(0);
+        locks.begin_proxy(MOST, Locker { ticket, steps_back: false, goes_first: false });
+        let Some((_, LockMessage::ChaseLocker(search, _))) = locks.search_locker(MOST, TABLE)
+        else {
+            panic!("no search begins");
+        };
+        assert_eq!(locks.met(MOST, TABLE, search, is_back), met);
+    }
 }

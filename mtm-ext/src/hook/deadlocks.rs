@@ -111,11 +111,7 @@ fn meet(search: Search, waiter: ProcNo, proxy: &Seen, is_back: bool, all: &[Seen
         return;
     };
     let table = object.1.to_u32();
-    // The server sees this circle whole and ends it, perhaps with another victim than ours.
-    if is_back && !proxy.proxy.is_tentative(table) && !search.has_no_victim() {
-        return;
-    }
-    match shmem::row_locks(|locks| locks.met(proxy.at as usize, table, search)) {
+    match shmem::row_locks(|locks| locks.met(proxy.at as usize, table, search, is_back)) {
         Met::Enough => {}
         Met::Wait(nodes, next) => send(nodes, next),
         Met::Passes => {

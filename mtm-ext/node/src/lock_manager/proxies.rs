@@ -285,8 +285,9 @@ impl LockManager<'_> {
         Some((NodeSet::only(locker.node), LockMessage::ChaseLocker(search, locker)))
     }
 
-    /// A search has come to somebody who waits for this table and the proxy at `at`.
-    pub fn met(&mut self, at: usize, table: u32, search: Search) -> Met {
+    /// A search has come to somebody who waits for this table and the proxy at `at`. It `is_back` if it has come to this
+    /// node by that proxy.
+    pub fn met(&mut self, at: usize, table: u32, search: Search, is_back: bool) -> Met {
         let Some(proxy) = self.proxy(at) else { return Met::Enough };
         let locker = proxy.locker.ticket;
         if proxy.is_tentative(table) {
@@ -296,6 +297,9 @@ impl LockManager<'_> {
             if search.victim == (Ticket { clock: SOFT, ..locker }) {
                 return Met::Passes;
             }
+        } else if is_back && !search.has_no_victim() {
+            // The server sees this circle whole and ends it, perhaps with another victim than ours.
+            return Met::Enough;
         }
         match proxy.searches.pass(locker, search) {
             Passed::Deadlock => Met::Deadlock,

@@ -27,6 +27,9 @@ use std::time::Duration;
 
 /// So many changed lines are allowed; `CONTRIBUTING.md` explains them.
 const ALLOWED: usize = 37;
+/// And so many in tests with rows that nodes refuse on purpose.
+const OF_REFUSALS: [(&str, usize); 3] =
+    [("attribute_version", 101), ("rowtypes_alter", 22), ("foreign_key", 11)];
 
 /// Options of this layer alone.
 #[derive(Debug, Clone, clap::Args)]
@@ -204,7 +207,10 @@ fn none(standstills: &[String]) -> Result<()> {
 }
 
 fn few(found: &BTreeMap<String, Differences>) -> Result<()> {
-    let count: usize = found.values().map(Differences::counted).sum();
+    // Only their very number: one line more or less is something new.
+    let counts = found.iter().map(|(test, what)| (test.as_str(), what.counted()));
+    let count: usize =
+        counts.filter(|one| !OF_REFUSALS.contains(one)).map(|(_, lines)| lines).sum();
     ensure!(count <= ALLOWED, "{count} changed lines, at most {ALLOWED} are allowed");
     // However few its lines are: these tests do not race.
     let mut lines = found.values().flat_map(|what| &what.0).flat_map(|hunk| &hunk.lines);

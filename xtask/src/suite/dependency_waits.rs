@@ -14,6 +14,7 @@ checks!("dependency_waits":
     a_new_object_goes_with_a_cascade,
     namesakes_are_not_locked,
     who_is_waited_for_goes_on_with_the_object,
+    who_waits_for_a_definition_keeps_nobody_out,
     an_enum_is_locked_behind_its_tables,
     a_deadlock_over_objects_ends_one,
     a_wait_for_an_object_can_be_given_up,
@@ -134,6 +135,19 @@ fn who_is_waited_for_goes_on_with_the_object(a: &Arena) -> Result<()> {
         while_waits(a, 2, &two, "DROP TYPE IF EXISTS dn.x CASCADE", goes_on)??;
         two.run("COMMIT")?;
     }
+    Ok(())
+}
+
+/// Each look at the object would wait for `deadlock_timeout`.
+fn who_waits_for_a_definition_keeps_nobody_out(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    anew(a, "CREATE FUNCTION dn.f() RETURNS int RETURN 1")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run("BEGIN; ALTER FUNCTION dn.f STABLE")?;
+    let more = "SET LOCAL statement_timeout = '3s'; COMMENT ON FUNCTION dn.f IS 'x'; COMMIT";
+    while_waits(a, 2, &two, "DROP FUNCTION dn.f", || Ok(one.run(more).map(drop)?))??;
     Ok(())
 }
 

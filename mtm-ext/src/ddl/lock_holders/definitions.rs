@@ -22,8 +22,6 @@ const ALTERS: Strength = Strength::NoKeyUpdate;
 /// `stmt` is a utility statement that is about to run.
 pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
     // SAFETY: the caller's promise.
-    unsafe { await_dependents(stmt) };
-    // SAFETY: the caller's promise.
     let look = || unsafe {
         let mut keys =
             keys(changed(stmt), &aspect(stmt), |one, owner| may_change(tag(stmt), one, owner));
@@ -36,40 +34,53 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
         }
         keys
     };
-    let (mut wanted, had) = (look(), (callbacks().rows_locked)());
-    while ask(&wanted) {
-        // Who was waited for may have dropped it, or put another one in its place.
-        let now = look();
-        if now == wanted {
-            return;
-        }
+    let (had, last) = ((callbacks().rows_locked)(), locker::last_number());
+    let step_back = || {
+        locker::release_after(last);
         (callbacks().free_rows)(had);
-        wanted = now;
+    };
+    loop {
+        // SAFETY: the caller's promise.
+        let policy = if unsafe { await_dependents(stmt) } { Policy::Ask } else { Policy::Wait };
+        let wanted = look();
+        match ask(&wanted, policy) {
+            // Who has the definition may be waiting for the proxies.
+            Got::Busy => {
+                step_back();
+                ask(&wanted, Policy::Wait);
+            }
+            // Who was waited for may have dropped it, or put another one in its place.
+            Got::Asked if look() != wanted => {}
+            _ => return,
+        }
+        step_back();
     }
 }
 
 /// Has proxies lock what a statement locks against those who make something that needs it. First, as the server does: whom
-/// they wait for may go on to change it.
+/// they wait for may go on to change it. Returns whether there is any.
 ///
 /// # Safety
 /// As [`lock`].
-unsafe fn await_dependents(stmt: *const pg_sys::Node) {
+unsafe fn await_dependents(stmt: *const pg_sys::Node) -> bool {
     // SAFETY: the caller's promise.
     let unlocked: &[Oid] = match unsafe { tag(stmt) } {
         NodeTag::T_DropStmt | NodeTag::T_DropRoleStmt | NodeTag::T_CreateFunctionStmt => &[],
         NodeTag::T_RenameStmt | NodeTag::T_AlterObjectSchemaStmt => &[pg_sys::TypeRelationId],
         NodeTag::T_AlterOwnerStmt => &[pg_sys::TypeRelationId, pg_sys::NamespaceRelationId],
-        _ => return,
+        _ => return false,
     };
     // SAFETY: the caller's promise.
     let objects =
         unsafe { changed(stmt) }.into_iter().filter(|(class, _)| !unlocked.contains(class));
     let targets: Vec<Target> = objects.filter_map(Target::object).collect();
-    if !targets.is_empty() {
-        locker::lock(targets, Policy::Wait);
-        // What they have made may go with it.
-        new_names::await_schema_changes();
+    if targets.is_empty() {
+        return false;
     }
+    locker::lock(targets, Policy::Wait);
+    // What they have made may go with it.
+    new_names::await_schema_changes();
+    true
 }
 
 /// GRANT and REVOKE change a table's row in the catalog without a lock on it, so they need no proxies. They only keep out
@@ -105,9 +116,10 @@ fn exclude_lockers(mut objects: Vec<Object>, policy: Policy) {
     }
 }
 
-/// Whether other nodes had to be asked.
-fn ask(keys: &[u64]) -> bool {
-    keys.iter().filter(|key| new_names::ask(**key, ALTERS) == Got::Asked).count() > 0
+/// Says whether one is busy, or else whether other nodes had to be asked.
+fn ask(keys: &[u64], policy: Policy) -> Got {
+    let all: Vec<Got> = keys.iter().map(|key| new_names::ask(*key, ALTERS, policy)).collect();
+    [Got::Busy, Got::Asked].into_iter().find(|got| all.contains(got)).unwrap_or(Got::Row)
 }
 
 /// Who may not must not keep others waiting.

@@ -213,6 +213,16 @@ fn refuse(table: &Place) -> ! {
     )
 }
 
+/// For [`release_after`].
+pub(super) fn last_number() -> u64 {
+    NUMBER.get()
+}
+
+/// Releases what the proxies have locked since.
+pub(super) fn release_after(last: u64) {
+    release(|statement| statement.number > last);
+}
+
 /// Releases the locks of the first such statement, and of those after it.
 fn release(is_first: impl Fn(&Statement) -> bool) {
     let gone =

@@ -47,7 +47,7 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) -> bool {
         return true;
     }
     let had = (callbacks().rows_locked)();
-    let is_late = ask(name.key(), Strength::Update) == Got::Asked && name.is_taken();
+    let is_late = ask(name.key(), Strength::Update, Policy::Wait) == Got::Asked && name.is_taken();
     if is_late {
         (callbacks().free_rows)(had);
     }
@@ -99,13 +99,13 @@ pub(super) unsafe fn follows_table(stmt: *const pg_sys::Node) -> bool {
 }
 
 /// Asks for a name, or for a definition. Half of a transaction's room stays for its rows.
-pub(super) fn ask(key: u64, strength: Strength) -> Got {
+pub(super) fn ask(key: u64, strength: Strength, policy: Policy) -> Got {
     if !(callbacks().locks_rows)() || !(callbacks().takes_values)() {
         return Got::Enough;
     }
     // No table has an empty name. So a node that alone changes the schema asks nobody.
     let row = Row::new(hash_name(b"", b""), key);
-    let got = (callbacks().lock_row)(row, (strength, Purpose::Change), Policy::Wait);
+    let got = (callbacks().lock_row)(row, (strength, Purpose::Change), policy);
     if got == Got::Asked {
         await_schema_changes();
     }

@@ -96,6 +96,16 @@ pub(super) unsafe fn of(stmt: *const pg_sys::Node) -> Option<Set> {
     }
 }
 
+/// What the roles of such a statement own.
+///
+/// # Safety
+/// As [`of`].
+pub(super) unsafe fn property(stmt: *const pg_sys::Node) -> Vec<(Oid, Oid)> {
+    // SAFETY: the caller's promise.
+    let set = unsafe { of(stmt) }.map(|set| Set { with_rights: false, ..set });
+    set.map(|set| set.find(core::ptr::null_mut(), |_, _| true)).unwrap_or_default()
+}
+
 impl Set {
     fn has(&self, need: &Need) -> bool {
         self.roles.contains(&need.role) && (self.with_rights || need.how == OWNER)

@@ -22,7 +22,7 @@ checks!("dependency_waits":
 );
 
 /// How something is made, what needs it, and how it goes.
-const NEEDS: [[&str; 3]; 11] = [
+const NEEDS: [[&str; 3]; 12] = [
     ["CREATE TYPE dn.x AS ENUM ('a')", "CREATE TABLE dn.n(a dn.x[])", "DROP TYPE dn.x"],
     ["CREATE DOMAIN dn.x int", "CREATE DOMAIN dn.n dn.x", "DROP DOMAIN dn.x"],
     ["CREATE TYPE dn.x AS (a int)", "CREATE DOMAIN dn.n dn.x", "DROP TYPE dn.x"],
@@ -51,6 +51,11 @@ const NEEDS: [[&str; 3]; 11] = [
         "CREATE EXTENSION moddatetime SCHEMA dn; CREATE TABLE dn.t()",
         "CREATE TRIGGER n BEFORE UPDATE ON dn.t EXECUTE FUNCTION dn.moddatetime()",
         "DROP EXTENSION moddatetime",
+    ],
+    [
+        "CREATE ROLE dn_role; CREATE DOMAIN dn.x int; ALTER DOMAIN dn.x OWNER TO dn_role",
+        "CREATE TABLE dn.n(a dn.x)",
+        "DROP OWNED BY dn_role",
     ],
     ["CREATE ROLE dn_role", "GRANT USAGE ON SCHEMA dn TO dn_role", "DROP ROLE dn_role"],
     ["SELECT", "CREATE FUNCTION dn.n() RETURNS int RETURN 1", "DROP SCHEMA dn"],

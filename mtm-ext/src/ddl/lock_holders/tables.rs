@@ -5,6 +5,7 @@ mod maintained;
 
 use super::dependents::{self, Object, relation};
 use super::views;
+use crate::ddl::owned_objects;
 use crate::pg::encoding::SqlText;
 use crate::pg::parse::{elements, look_up, tag};
 use crate::pg::spi::Spi;
@@ -62,6 +63,7 @@ impl Tables {
                 NodeTag::T_DropStmt => tables.dropped(&*stmt.cast()),
                 NodeTag::T_DropOwnedStmt => {
                     tables.owned((*stmt.cast::<pg_sys::DropOwnedStmt>()).roles);
+                    (tables.wholes, tables.drops) = (owned_objects::property(stmt), true);
                 }
                 NodeTag::T_ReassignOwnedStmt => {
                     tables.owned((*stmt.cast::<pg_sys::ReassignOwnedStmt>()).roles);

@@ -240,6 +240,25 @@ unsafe fn row<R, T>(
     found
 }
 
+/// What `read` says of a relation's row in `pg_class`, if it has one. Inside a transaction.
+pub fn class<T>(relation: Oid, read: impl FnOnce(&pg_sys::FormData_pg_class) -> T) -> Option<T> {
+    // SAFETY: the row is read while the cache holds it for us.
+    unsafe {
+        let row =
+            pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, relation.into());
+        (!row.is_null()).then(|| {
+            let found = read(&*pg_sys::GETSTRUCT(row).cast());
+            pg_sys::ReleaseSysCache(row);
+            found
+        })
+    }
+}
+
+/// The number of a relation's file; 0 if it has none.
+pub fn storage(relation: Oid) -> Oid {
+    class(relation, |class| class.relfilenode).unwrap_or_default()
+}
+
 /// An object, or a column of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Object {

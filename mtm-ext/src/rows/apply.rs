@@ -242,7 +242,7 @@ impl Applier {
                         // SAFETY: inside the transaction; all tables are closed.
                         Ok(Message::Statement(_)) => unsafe {
                             self.has_statements = true;
-                            self.pending.check_undeferrable(&[]);
+                            self.pending.before_statement(&[]);
                         },
                         _ => {}
                     }
@@ -765,7 +765,7 @@ impl Applier {
             let open = |table| self.open_relation(table, lock);
             let named: Vec<pg_sys::Relation> = tables.iter().map(open).collect();
             let emptied: Vec<pg_sys::Oid> = named.iter().map(|rel| (**rel).rd_id).collect();
-            self.pending.check_undeferrable(&emptied);
+            self.pending.before_statement(&emptied);
             emptied.iter().for_each(|table| self.changed.table(*table));
             pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot());
             truncate::empty(&named, restart);

@@ -101,6 +101,7 @@ mod owners;
 mod partition;
 mod past_the_cluster;
 mod peers;
+mod pending_checks;
 mod promises;
 mod recipes;
 mod referee;
@@ -246,6 +247,7 @@ const GROUPS: &[&[Check]] = &[
     object_waits::CHECKS,
     dependency_waits::CHECKS,
     statements_in_triggers::CHECKS,
+    pending_checks::CHECKS,
     advisory::CHECKS,
     fresh_reads::CHECKS,
     causes::CHECKS,

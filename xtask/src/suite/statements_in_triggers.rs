@@ -2,14 +2,11 @@
 
 use super::arena::Arena;
 use super::checks;
-use super::value_waits::fails;
-use crate::cluster::Kind;
 use anyhow::Result;
 
 checks!("statements_in_triggers":
     within_a_cascade,
     between_a_child_and_its_parent,
-    a_statement_hides_no_violation,
 );
 
 /// A tree whose trigger runs the statements that a row has.
@@ -48,28 +45,4 @@ fn between_a_child_and_its_parent(a: &Arena) -> Result<()> {
     tree(a, "sit_late")?;
     a.run(1, "INSERT INTO sit_late VALUES (2, 1, NULL), (1, NULL, 'CREATE TABLE sit_tenant()')")?;
     a.expect("SELECT count(*), to_regclass('sit_tenant') FROM sit_late", "2,sit_tenant")
-}
-
-/// Node 2 has a child of which the origin does not know.
-fn a_statement_hides_no_violation(a: &Arena) -> Result<()> {
-    if a.cluster.kind != Kind::Multimaster {
-        return Ok(());
-    }
-    a.run(
-        1,
-        "CREATE TABLE sit_parent(id varchar(5) PRIMARY KEY); INSERT INTO sit_parent VALUES (1), (2);
-         CREATE TABLE sit_child(up varchar(5) REFERENCES sit_parent, n int) PARTITION BY LIST (n);
-         CREATE UNLOGGED TABLE sit_part PARTITION OF sit_child DEFAULT; CREATE TABLE sit_other()",
-    )?;
-    a.run(2, "INSERT INTO sit_child VALUES (2)")?;
-    for sql in [
-        "GRANT SELECT ON sit_parent TO PUBLIC",
-        "TRUNCATE sit_other; TRUNCATE sit_other",
-        "ALTER TABLE sit_parent ALTER id TYPE varchar(9)",
-        "ALTER TABLE sit_child DETACH PARTITION sit_part",
-        "TRUNCATE sit_other; SET LOCAL session_replication_role = replica; INSERT INTO sit_parent VALUES (3)",
-    ] {
-        fails(&a.on(1)?, &format!("DELETE FROM sit_parent; {sql}"), "40001")?;
-    }
-    a.expect("SELECT count(*) FROM sit_parent", "2")
 }

@@ -5,11 +5,11 @@
 //! or lets the deletion wait. So one of the two transactions sees what the other did.
 
 use crate::pg::rights;
-use crate::pg::spi::Spi;
 use std::ffi::{CStr, CString};
+use std::panic::AssertUnwindSafe;
 
-use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
+use pgrx::{PgSqlErrorCode, PgTryBuilder};
 
 use super::by_query::{Column, Condition, Plans, Question, table_name};
 use super::parent::{Parents, all_belong_to};
@@ -22,7 +22,7 @@ pub(super) struct Constraint {
     pub(super) stamp: Stamp,
     pub(super) key: ForeignKeyRow,
     /// The foreign key as it was declared, of which `key` may be a partition's.
-    declared: ForeignKeyRow,
+    pub(super) declared: ForeignKeyRow,
     declared_number: Oid,
     /// Types of the parent's and the child's columns.
     parent_types: Vec<Oid>,
@@ -330,7 +330,7 @@ pub(super) unsafe fn check_children(
     }
 }
 
-/// Checks all rows of the referencing table: those to be checked have moved.
+/// Checks all rows of the referencing table, which is not partitioned.
 ///
 /// # Safety
 /// As [`check_parents`].
@@ -361,18 +361,10 @@ pub(super) unsafe fn check_whole(constraint: &Constraint, plans: &mut Plans) {
                 let user = rights::User::current().past_policies();
                 crate::pg::sqlrun::without_constraint_exclusion(|| rights::acting_as(user, check))
             };
-            if !is_one || !function_rights::call(child, joint) {
-                if (*(*child).rd_rel).relkind as u8 == pg_sys::RELKIND_PARTITIONED_TABLE {
-                    for part in of_partitions(number, key.child) {
-                        if let Some(constraint) = load(part) {
-                            check_whole(&constraint, plans);
-                        }
-                    }
-                } else {
-                    let (rows, types) = (all_rows(child), &constraint.child_types);
-                    let parents = Parents::open_unasked(key, &key.parent_child, types, rows.len());
-                    hold_all(child, key, parents, plans, &rows, |key, row| orphan(key, row));
-                }
+            if !is_one || !as_conflict(key, || function_rights::call(child, joint)) {
+                let (rows, types) = (all_rows(child), &constraint.child_types);
+                let parents = Parents::open_unasked(key, &key.parent_child, types, rows.len());
+                hold_all(child, key, parents, plans, &rows, |key, row| orphan(key, row));
             }
         }
         for rel in [child, parent] {
@@ -383,19 +375,13 @@ pub(super) unsafe fn check_whole(constraint: &Constraint, plans: &mut Plans) {
     }
 }
 
-/// The same foreign key, as partitions of its table have it.
-fn of_partitions(constraint: Oid, child: Oid) -> Vec<Oid> {
-    let query = "SELECT oid FROM pg_catalog.pg_constraint \
-                 WHERE conparentid OPERATOR(pg_catalog.=) $1 AND conrelid OPERATOR(pg_catalog.<>) $2";
-    let found = Spi::connect(|client| {
-        let rows = client.select(query, None, &[constraint.into(), child.into()])?;
-        rows.map(|row| row.get::<Oid>(1)).collect::<Result<Vec<_>, _>>()
-    });
-    found
-        .unwrap_or_else(|e| pgrx::error!("foreign keys of partitions: {e}"))
-        .into_iter()
-        .flatten()
-        .collect()
+/// The server's error for an orphan would tell nobody to try again.
+fn as_conflict(key: &ForeignKeyRow, check: impl FnOnce() -> bool) -> bool {
+    PgTryBuilder::new(AssertUnwindSafe(check))
+        .catch_when(PgSqlErrorCode::ERRCODE_FOREIGN_KEY_VIOLATION, |_| {
+            conflict(key, "A row has no parent after the transaction's schema change.".to_owned())
+        })
+        .execute()
 }
 
 /// Where the rows of a table are.
@@ -444,20 +430,6 @@ pub(super) unsafe fn has_children(key: &ForeignKeyRow, slot: *mut pg_sys::TupleT
         table_name(key.child)
     );
     conflict(key, detail)
-}
-
-/// A new type of a column, or a detached partition, gets a foreign key for which no row may be looked at.
-pub(super) fn changed_while_violated(table: Oid) -> ! {
-    error::raise(
-        PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
-        "could not serialize access: transactions of two nodes together violate a foreign key"
-            .to_owned(),
-        Some(format!(
-            "It did not hold for a row of table {} when a schema change came to it.",
-            table_name(table)
-        )),
-        "Retry the transaction.",
-    )
 }
 
 unsafe fn shown(slot: *mut pg_sys::TupleTableSlot, columns: &[i16]) -> String {

@@ -3,10 +3,9 @@
 //!
 //! On its origin the transaction has passed these checks, against what its origin knew. Here other
 //! rows may have come or gone meanwhile, so they are made again. The order of a statement's rows
-//! and which checks were deferred is not known here: all checks wait for the end. Only a schema
-//! change or TRUNCATE in between, before which the origin had made the undeferrable ones, lets
-//! these come earlier. A trigger may give such a statement in the middle of another one, as of a
-//! cascade: so a foreign key that does not hold by then is looked at again.
+//! and which checks were deferred is not known here: no check fails before the end, or before its
+//! table is emptied. But a schema change may move the rows or replace the constraint. So foreign
+//! keys are tried before each, and what does not hold by then is looked at again.
 //!
 //! A check is remembered by the row's place on disk, as PostgreSQL does it for deferred triggers: a
 //! row that is gone at the end needs no parent.
@@ -15,10 +14,11 @@ mod by_query;
 mod cast_keys;
 mod foreign_keys;
 mod parent;
+mod referring_tables;
 mod rules;
 
 use rules::Want;
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use pgrx::pg_sys::{self, Oid};
 
@@ -27,32 +27,27 @@ pub(super) use rules::{Rule, is_of_parent, rules};
 use super::custom_settings::on_peer;
 use super::invalidation::may_be_stale;
 use super::open_table::Open;
-use crate::pg::{compat, inheritance};
+use crate::pg::catalog;
+use crate::pg::parse::oids;
 use by_query::Plans;
 use foreign_keys::Constraint;
+use referring_tables::Referring;
 
 /// Checks of one constraint on rows of one table.
 struct Group {
     /// Where the table's rows were.
     storage: Oid,
-    /// The origin may have put the check off beyond a schema change.
-    deferrable: bool,
+    /// The index of a unique or exclusion constraint, and where that was.
+    index: Option<(Oid, Oid)>,
     rows: Vec<pg_sys::ItemPointerData>,
     /// Rows that have violated the foreign key when a statement came.
     violating: VecDeque<pg_sys::ItemPointerData>,
-    /// The partitions that its referring table had then. One that is detached takes its rows out of sight.
-    partitions: Vec<Oid>,
+    /// The tables that may have had the orphans then.
+    referring: BTreeSet<Referring>,
 }
 
-/// Whether the origin has made a check by now.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Due {
-    /// It may have put it off.
-    No,
-    /// Unless the statement that has changed the rows is still running.
-    AsARule,
-    Yes,
-}
+/// The table, what is wanted by which foreign key or index, and where the table's rows were at first.
+type Key = (u32, Want, u32, u32);
 
 impl Group {
     /// Checks the rows against their foreign key, and returns whether all are done with. An ERROR for a violation
@@ -65,13 +60,13 @@ impl Group {
         (rel, want): (pg_sys::Relation, Want),
         constraint: &Constraint,
         plans: &mut Plans,
-        due: Due,
+        is_due: bool,
     ) -> bool {
         // SAFETY: the caller's promise; a slot holds the row that was read, with its place.
         let mut violating = |rows: &[pg_sys::ItemPointerData]| unsafe {
             let mut found = Vec::new();
             let violated = |key: &_, row: *mut pg_sys::TupleTableSlot| match want {
-                _ if due != Due::Yes => found.push((*row).tts_tid),
+                _ if !is_due => found.push((*row).tts_tid),
                 Want::Parent => foreign_keys::orphan(key, row),
                 _ => foreign_keys::has_children(key, row),
             };
@@ -81,32 +76,31 @@ impl Group {
             }
             found
         };
-        if due == Due::No {
-            return violating(&self.rows).is_empty();
-        }
-        let partitions = || inheritance::with_attached(constraint.key.child);
-        if !self.violating.is_empty() {
-            let now: HashSet<Oid> = partitions().into_iter().collect();
-            if !self.partitions.iter().all(|one| now.contains(one)) {
-                foreign_keys::changed_while_violated(constraint.key.child);
-            }
-        }
         // Only up to the first that still does: there may be a statement for each row.
         while self.violating.front().is_some_and(|row| violating(&[*row]).is_empty()) {
             self.violating.pop_front();
         }
         self.violating.extend(violating(&core::mem::take(&mut self.rows)));
-        if !self.violating.is_empty() {
-            self.partitions = partitions();
-        }
         self.violating.is_empty()
+    }
+
+    /// The index that has these rows after the last statement. None if it is dropped, or built anew with the table,
+    /// which finds duplicates. A column's new type may give its file to a new index, and a new tablespace moves either.
+    fn follow_index(&mut self, storage: Oid, indexes: &[Oid]) -> Option<Oid> {
+        let (number, file) = self.index?;
+        let mut all = indexes.iter().map(|one| (*one, catalog::storage(*one)));
+        self.index = all.find(|one| one.1 == file || (one.0, storage) == (number, self.storage));
+        self.storage = storage;
+        self.index.map(|(number, _)| number)
     }
 }
 
 /// The checks that wait.
 #[derive(Default)]
 pub(super) struct Pending {
-    groups: BTreeMap<(u32, Want, u32), Group>,
+    groups: BTreeMap<Key, Group>,
+    /// Tables whose orphans a schema change has taken out of sight: all their rows are checked.
+    suspects: BTreeSet<Referring>,
     plans: Plans,
     /// Foreign keys as they were found, with the invalidations seen then.
     constraints: HashMap<u32, Constraint>,
@@ -118,6 +112,7 @@ impl Pending {
     /// A transaction begins: what an earlier one left is forgotten.
     pub(super) fn begin(&mut self) {
         self.groups.clear();
+        self.suspects.clear();
         self.unchecked = false;
     }
 
@@ -213,116 +208,133 @@ impl Pending {
         }
         // SAFETY: the caller's promise.
         let (relid, storage) = unsafe { ((*open.rel).rd_id, (*(*open.rel).rd_rel).relfilenode) };
-        let key = (relid.to_u32(), rule.want, rule.number.to_u32());
+        let key = (relid.to_u32(), rule.want, rule.number.to_u32(), storage.to_u32());
         let group = self.groups.entry(key).or_insert_with(|| Group {
             storage,
-            deferrable: rule.deferrable,
+            index: (rule.want == Want::Unique)
+                .then(|| (rule.number, catalog::storage(rule.number))),
             rows: Vec::new(),
             violating: VecDeque::new(),
-            partitions: Vec::new(),
+            referring: BTreeSet::new(),
         });
         group.rows.push(row);
     }
 
-    /// Makes the checks that were due on the origin before a schema change: all but deferrable
-    /// ones, and of the tables in `emptied` these too.
+    /// Tries the checks before a statement. Those of the tables that it empties are due.
     ///
     /// # Safety
     /// Inside a transaction, with no table of the caller's open.
-    pub(super) unsafe fn check_undeferrable(&mut self, emptied: &[Oid]) {
+    pub(super) unsafe fn before_statement(&mut self, emptied: &[Oid]) {
         // SAFETY: the caller's promise.
-        unsafe {
-            self.check(|relid, group| match group.deferrable {
-                _ if emptied.contains(&relid.into()) => Due::Yes,
-                true => Due::No,
-                false => Due::AsARule,
-            });
-        }
+        unsafe { self.check(|relid| emptied.contains(&relid)) }
     }
 
     /// Makes all checks.
     ///
     /// # Safety
-    /// As [`Self::check_undeferrable`].
+    /// As [`Self::before_statement`].
     pub(super) unsafe fn check_all(&mut self) {
         // SAFETY: the caller's promise.
-        unsafe { self.check(|_, _| Due::Yes) }
+        unsafe {
+            self.check(|_| true);
+            for table in core::mem::take(&mut self.suspects) {
+                checking(|| table.check(&mut self.plans));
+            }
+        }
     }
 
-    unsafe fn check(&mut self, due: impl Fn(u32, &Group) -> Due) {
+    unsafe fn check(&mut self, is_due: impl Fn(Oid) -> bool) {
         if self.groups.is_empty() {
             return;
         }
-        let mut later = BTreeMap::new();
-        // SAFETY: the snapshot is for functions of types; checks take their own.
-        unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) }
-        for (key, mut group) in core::mem::take(&mut self.groups) {
-            let due = due(key.0, &group);
-            // SAFETY: the caller's promise.
-            if !on_peer::without(|| unsafe { self.check_group(key, &mut group, due) }) {
-                later.insert(key, group);
-            }
+        let mut groups = core::mem::take(&mut self.groups);
+        // SAFETY: the caller's promise.
+        unsafe {
+            checking(|| {
+                groups.retain(|key, group| !self.check_group(*key, group, is_due(key.0.into())));
+            });
         }
-        // SAFETY: pushed above.
-        unsafe { pg_sys::PopActiveSnapshot() }
-        self.groups = later;
+        self.groups = groups;
     }
 
-    /// Returns whether it is done with. What is not due yet is tried if its foreign key is NOT VALID: after a rewrite
-    /// these rows could not be told from old ones, which need no parent.
+    /// Returns whether it is done with.
     ///
     /// # Safety
     /// Inside a transaction with an active snapshot.
-    unsafe fn check_group(&mut self, key: (u32, Want, u32), group: &mut Group, due: Due) -> bool {
+    unsafe fn check_group(&mut self, key: Key, group: &mut Group, is_due: bool) -> bool {
         let (relid, want, number) = (Oid::from(key.0), key.1, Oid::from(key.2));
         // SAFETY: the table is locked since its rows were changed; it may have been dropped.
         unsafe {
-            let is_not_valid = || compat::foreign_key(number).is_some_and(|key| !key.is_validated);
-            if due == Due::No && (want == Want::Unique || !is_not_valid()) {
-                return false;
-            }
             let rel = pg_sys::try_table_open(relid, pg_sys::AccessShareLock as i32);
             if rel.is_null() {
                 return true;
             }
             super::error::begin_row(relid);
-            let rewritten = (*(*rel).rd_rel).relfilenode != group.storage;
-            let mut is_done = true;
-            match want {
-                _ if rewritten && due == Due::No => is_done = false,
-                // Rewriting has built the index anew and would have found the duplicate.
-                Want::Unique if rewritten || by_query::relkind(number) == 0 => {}
-                Want::Unique => rules::recheck_unique(rel, number, &group.rows),
-                Want::Parent | Want::NoChild => {
-                    let known = self.constraints.get(&number.to_u32());
-                    if known.is_none_or(|known| !known.stamp.holds()) {
-                        self.constraints.remove(&number.to_u32());
-                        if may_be_stale(self.constraints.len()) {
-                            self.constraints.retain(|_, known| known.stamp.holds());
-                        }
-                        if let Some(found) = foreign_keys::load(number) {
-                            self.constraints.insert(number.to_u32(), found);
-                        }
-                    }
-                    match self.constraints.get(&number.to_u32()) {
-                        Some(constraint) if rewritten => {
-                            foreign_keys::check_whole(constraint, &mut self.plans)
-                        }
-                        Some(constraint) => {
-                            is_done = group.check_foreign_key(
-                                (rel, want),
-                                constraint,
-                                &mut self.plans,
-                                due,
-                            )
-                        }
-                        None if group.violating.is_empty() => {}
-                        None => foreign_keys::changed_while_violated(relid),
-                    }
+            let is_done = if want == Want::Unique {
+                let indexes = oids(pg_sys::RelationGetIndexList(rel));
+                let index = group.follow_index((*(*rel).rd_rel).relfilenode, &indexes);
+                if let Some(index) = index.filter(|_| is_due) {
+                    rules::recheck_unique(rel, index, &group.rows);
                 }
-            }
+                is_due || index.is_none()
+            } else {
+                self.check_references((rel, want), number, group, is_due)
+            };
             pg_sys::table_close(rel, pg_sys::NoLock as i32);
             is_done
         }
+    }
+
+    /// As [`Self::check_group`], for the foreign key of this number.
+    ///
+    /// # Safety
+    /// The same; `rel` is open.
+    unsafe fn check_references(
+        &mut self,
+        (rel, want): (pg_sys::Relation, Want),
+        number: Oid,
+        group: &mut Group,
+        is_due: bool,
+    ) -> bool {
+        if self.constraints.get(&number.to_u32()).is_none_or(|known| !known.stamp.holds()) {
+            self.constraints.remove(&number.to_u32());
+            if may_be_stale(self.constraints.len()) {
+                self.constraints.retain(|_, known| known.stamp.holds());
+            }
+            // SAFETY: the caller's promise.
+            if let Some(found) = unsafe { foreign_keys::load(number) } {
+                self.constraints.insert(number.to_u32(), found);
+            }
+        }
+        let Some(constraint) = self.constraints.get(&number.to_u32()) else {
+            self.suspects.append(&mut group.referring);
+            return true;
+        };
+        // SAFETY: the caller's promise.
+        let is_rewritten = unsafe { (*(*rel).rd_rel).relfilenode } != group.storage;
+        // SAFETY: the same; the rows are where they were.
+        let is_done = is_rewritten
+            || unsafe { group.check_foreign_key((rel, want), constraint, &mut self.plans, is_due) };
+        if is_rewritten {
+            self.suspects.extend(Referring::all(constraint));
+        } else if !is_done || !group.referring.is_empty() {
+            let before = core::mem::replace(&mut group.referring, Referring::all(constraint));
+            // Partitions that are detached.
+            self.suspects.extend(before.difference(&group.referring));
+        }
+        is_done
+    }
+}
+
+/// Runs checks of earlier rows.
+///
+/// # Safety
+/// Inside a transaction.
+unsafe fn checking(work: impl FnOnce()) {
+    // SAFETY: the caller's promise. The snapshot is for functions of types, and for whole tables.
+    unsafe {
+        pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot());
+        on_peer::without(work);
+        pg_sys::PopActiveSnapshot();
     }
 }

@@ -14,7 +14,6 @@ pub(in crate::rows) struct Rule {
     pub(super) on_insert: bool,
     pub(super) on_update: bool,
     pub(super) on_delete: bool,
-    pub(super) deferrable: bool,
     /// The result relation's own copy.
     pub(super) trigger: *mut pg_sys::Trigger,
     /// What [`super::cast_keys::columns`] says, once a row is updated.
@@ -66,16 +65,7 @@ unsafe fn rule(trigger: *mut pg_sys::Trigger) -> Option<Rule> {
         pg_sys::F_UNIQUE_KEY_RECHECK => ((Want::Unique, t.tgconstrindid), [true, true, false]),
         _ => return None,
     };
-    Some(Rule {
-        want,
-        number,
-        on_insert,
-        on_update,
-        on_delete,
-        deferrable: t.tgdeferrable,
-        trigger,
-        cast_key: OnceCell::new(),
-    })
+    Some(Rule { want, number, on_insert, on_update, on_delete, trigger, cast_key: OnceCell::new() })
 }
 
 /// Whether a parent's rows have this trigger function for their deletion. Whatever else it does on

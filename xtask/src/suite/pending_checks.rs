@@ -1,0 +1,130 @@
+//! A schema change comes between a row and the check that a peer makes of it. Unlogged partitions and rows that are
+//! stored on one node stand for what another transaction has committed there, unknown to the origin.
+
+use super::arena::Arena;
+use super::checks;
+use super::failing::admin;
+use super::value_waits::fails;
+use crate::cluster::Kind;
+use anyhow::{Context, Result};
+
+checks!("pending_checks":
+    a_statement_hides_no_violation,
+    a_statement_hides_no_missing_parent,
+    a_statement_hides_no_duplicate,
+    what_is_mended_in_time_commits,
+);
+
+const KINDS: [&str; 2] = ["", "DEFERRABLE"];
+
+fn a_statement_hides_no_violation(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    for kind in KINDS {
+        let tables = format!(
+            "CREATE TABLE pc_parent(id varchar(5) PRIMARY KEY); INSERT INTO pc_parent VALUES (1), (2);
+             CREATE TABLE pc_child(up varchar(5) REFERENCES pc_parent {kind}, n int) PARTITION BY LIST (n);
+             CREATE UNLOGGED TABLE pc_part PARTITION OF pc_child DEFAULT; CREATE TABLE pc_other()"
+        );
+        a.run(1, &tables)?;
+        a.run(2, "INSERT INTO pc_child VALUES (2)")?;
+        for sql in [
+            "GRANT SELECT ON pc_parent TO PUBLIC",
+            "TRUNCATE pc_other; TRUNCATE pc_other",
+            "ALTER TABLE pc_parent ALTER id TYPE varchar(9)",
+            "ALTER TABLE pc_child ALTER up TYPE varchar(9); ALTER TABLE pc_child ALTER up TYPE text",
+            "ALTER TABLE pc_child DETACH PARTITION pc_part",
+            "ALTER TABLE pc_child DETACH PARTITION pc_part; DROP TABLE pc_child",
+            "ALTER TABLE pc_parent ADD n int GENERATED ALWAYS AS (1) STORED",
+            "TRUNCATE pc_other; SET LOCAL session_replication_role = replica; INSERT INTO pc_parent VALUES (3)",
+        ] {
+            fails(&a.on(1)?, &format!("DELETE FROM pc_parent; {sql}"), "40001").context(kind)?;
+        }
+        a.expect("SELECT count(*) FROM pc_parent", "2")?;
+        a.run(1, "DROP TABLE pc_parent, pc_child, pc_other")?;
+    }
+    Ok(())
+}
+
+fn a_statement_hides_no_missing_parent(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    for kind in KINDS.into_iter().chain(["DEFERRABLE NOT VALID"]) {
+        a.run(1, "CREATE TABLE pc_up(id varchar(5) PRIMARY KEY); INSERT INTO pc_up VALUES (1)")?;
+        admin(a, 2)?.run("DELETE FROM pc_up")?;
+        a.run(1, "CREATE TABLE pc_down(id int PRIMARY KEY, up varchar(5))")?;
+        a.run(1, &format!("ALTER TABLE pc_down ADD FOREIGN KEY (up) REFERENCES pc_up {kind}"))?;
+        for change in [
+            "pc_up ALTER id TYPE varchar(9)",
+            "pc_down ALTER up TYPE varchar(9)",
+            "pc_down ALTER id TYPE bigint",
+        ] {
+            let sql = format!("INSERT INTO pc_down VALUES (1, 1); ALTER TABLE {change}");
+            fails(&a.on(1)?, &sql, "40001").context(kind)?;
+        }
+        a.run(1, "DROP TABLE pc_up, pc_down")?;
+    }
+    Ok(())
+}
+
+fn a_statement_hides_no_duplicate(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let two = a.on(2)?;
+    for session in [&a.on(1)?, &two] {
+        session.run("SET allow_in_place_tablespaces = on")?;
+        session.run("CREATE TABLESPACE pc_space LOCATION ''")?;
+    }
+    let swap = "UPDATE pc_seat SET v = 3 - v::int WHERE id < 3";
+    let duplicate = "INSERT INTO pc_seat VALUES (3, 9)";
+    let changes = [
+        "ALTER TABLE pc_seat ALTER v TYPE varchar(9)",
+        "ALTER TABLE pc_seat SET TABLESPACE pc_space",
+        "ALTER INDEX pc_once SET TABLESPACE pc_space",
+        "ALTER TABLE pc_seat ALTER id TYPE bigint",
+    ];
+    for (key, state) in [("UNIQUE (v)", "23505"), ("EXCLUDE (v WITH =)", "23P01")] {
+        // A new table each time: rows that are rolled back after SET TABLESPACE stay in its indexes, on any server.
+        let table = format!(
+            "DROP TABLE IF EXISTS pc_seat;
+             CREATE TABLE pc_seat(id int PRIMARY KEY, v varchar(5), CONSTRAINT pc_once {key} DEFERRABLE);
+             INSERT INTO pc_seat VALUES (1, 1), (2, 2)"
+        );
+        for change in changes.into_iter().chain([&*changes[..3].join("; ")]) {
+            a.run(1, &table)?;
+            admin(a, 2)?.run("INSERT INTO pc_seat VALUES (9, 9)")?;
+            fails(&a.on(1)?, &format!("{duplicate}; {change}"), state)?;
+            fails(&a.on(1)?, &format!("{swap}; {change}; {duplicate}"), state)?;
+            a.run(1, &format!("{table}; {swap}; {change}; {swap}"))?;
+        }
+    }
+    a.run(1, "DROP TABLE pc_seat")?;
+    a.run(1, "DROP TABLESPACE pc_space")?;
+    Ok(two.run("DROP TABLESPACE pc_space").map(drop)?)
+}
+
+fn what_is_mended_in_time_commits(a: &Arena) -> Result<()> {
+    let (detach, back) =
+        ("ALTER TABLE pc_visit DETACH PARTITION pc_old", "INSERT INTO pc_user VALUES (1)");
+    for sql in [
+        "DROP TABLE pc_old",
+        "TRUNCATE pc_visit",
+        &format!("{detach}; DROP TABLE pc_old"),
+        &format!("{detach}; DELETE FROM pc_old"),
+        &format!("{detach}; {back}"),
+        &format!("ALTER TABLE pc_visit ALTER v TYPE bigint; {back}"),
+    ] {
+        a.run(
+            1,
+            "CREATE TABLE pc_user(id int PRIMARY KEY); INSERT INTO pc_user VALUES (1);
+             CREATE TABLE pc_visit(id int PRIMARY KEY, v int, up int REFERENCES pc_user INITIALLY DEFERRED) PARTITION BY LIST (id);
+             CREATE TABLE pc_old PARTITION OF pc_visit DEFAULT; INSERT INTO pc_visit VALUES (1, 1, 1)",
+        )?;
+        a.run(2, &format!("DELETE FROM pc_user; {sql}"))?;
+        a.run(3, "DROP TABLE IF EXISTS pc_user, pc_visit, pc_old")?;
+    }
+    Ok(())
+}

@@ -102,6 +102,7 @@ extern "C-unwind" fn _PG_init() {
     rows::init();
     rows::unidentified::init();
     rows::custom_settings::init();
+    rows::replica_mode::init();
     hook::init();
     worker::init();
     pg::control_file::init();

@@ -231,6 +231,9 @@ pub fn peek(bytes: &[u8]) -> Result<(Option<Rows>, bool), DecodeError> {
     if crate::settings::is_settings(bytes) {
         return crate::settings::decode(bytes).map(|_| (None, true));
     }
+    if crate::replica_mode::decode(bytes).is_some() {
+        return Ok((None, true));
+    }
     if crate::signatures::is_signatures(bytes) {
         return crate::signatures::decode(bytes).map(|_| (None, true));
     }

@@ -21,6 +21,7 @@ pub mod position;
 pub mod progress;
 pub mod relation_cache;
 pub mod relations;
+pub mod replica_mode;
 pub mod rights;
 pub mod row;
 pub mod sequences;

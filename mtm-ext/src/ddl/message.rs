@@ -23,13 +23,13 @@ pub(crate) fn emit(message: &Message) {
     log(&message.encode());
 }
 
-/// Tells the peers if this session has switched off the checks that they would make, too.
+/// Tells the peers if this session has switched off the checks that they would make, too, and cannot say for which rows.
 pub(crate) fn note_unchecked() {
     // SAFETY: a setting of this session.
     let role = unsafe { pg_sys::SessionReplicationRole };
     let off = role == pg_sys::SESSION_REPLICATION_ROLE_REPLICA as c_int;
     // Who applies works in that role and passes on what it was told.
-    if off && crate::pg::xact::is_ordinary_process() {
+    if off && crate::pg::xact::is_ordinary_process() && !crate::rows::replica_mode::is_said() {
         log(&Message::Unchecked.encode());
     }
 }

@@ -44,6 +44,7 @@ pub(super) fn is_possible() -> bool {
         && !commit_record::has_origin()
         // Peers would check the keys of none of the group.
         && !crate::ddl::is_replica()
+ && !crate::rows::replica_mode::has_said()
         && !foreign_data::is_used()
         && !crate::rows::custom_settings::has_said()
         && crate::rows::unidentified::table().is_none()

@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use mtm_logrep::ddl::{Message, Rows};
 use mtm_logrep::large_objects;
 use mtm_logrep::notify::Notifications;
+use mtm_logrep::replica_mode;
 use mtm_logrep::row::{Old, Relation, RowMessage, RowReader, Step, Strength, Tables, Tuple, Value};
 use mtm_logrep::settings::is_settings;
 use mtm_logrep::signatures::is_signatures;
@@ -26,6 +27,7 @@ use crate::pg::rights::User;
 use crate::pg::xact;
 use crate::rows::function_rights::Settings;
 use crate::transaction::prepared::Work;
+use crate::transaction::wal_records::LogRecord;
 
 /// How many tables are kept open at a time.
 const OPEN_MAX: usize = 32;
@@ -230,6 +232,13 @@ impl Applier {
                 RowMessage::Ddl(bytes) if is_settings(bytes) => {
                     self.settle();
                     on_peer::note(bytes).unwrap_or_else(|e| error::malformed(&e));
+                }
+                RowMessage::Ddl(bytes) if let Some(is_replica) = replica_mode::decode(bytes) => {
+                    self.settle();
+                    // For whoever recovers from this node.
+                    LogRecord::Ddl(bytes).write();
+                    // SAFETY: inside the transaction; all tables are closed.
+                    unsafe { self.pending.set_replica_mode(is_replica) }
                 }
                 RowMessage::Ddl(bytes) if is_signatures(bytes) => {
                     super::signatures::check(bytes, self.is_committed)

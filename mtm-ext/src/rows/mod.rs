@@ -43,6 +43,7 @@ mod range_functions;
 pub(crate) mod refreshed;
 pub mod repair_policies;
 mod replica_identity;
+pub(crate) mod replica_mode;
 mod row_repair;
 mod send_plan;
 pub mod shared_caches;

@@ -3,7 +3,7 @@
 use super::commit_record::unmark_commit_record;
 use crate::pg::callbacks::callbacks;
 use crate::pg::xact::{do_what_can_fail, full_xid, unmark_replicable};
-use crate::rows::{custom_settings, large_objects};
+use crate::rows::{custom_settings, large_objects, replica_mode};
 use crate::transaction::{foreign_data, notify, prepare_reservation, statement_retry, write_locks};
 use crate::{ddl, sequences};
 use core::ffi::c_void;
@@ -136,6 +136,7 @@ extern "C-unwind" fn subxact_event(
             large_objects::part_ended(true);
             write_locks::part_ended(true);
             custom_settings::part_rolled_back();
+            replica_mode::part_rolled_back();
             ddl::lock_holders::part_rolled_back(mine);
             (callbacks().part_ended)(true);
         }

@@ -230,6 +230,7 @@ impl Tracer {
                     }
                 }
                 RowMessage::Ddl(bytes) if crate::settings::is_settings(bytes) => {}
+                RowMessage::Ddl(bytes) if crate::replica_mode::decode(bytes).is_some() => {}
                 RowMessage::Ddl(bytes) if relations::fate(bytes) == Some(Fate::Truncated) => {}
                 RowMessage::Ddl(_) => footprint.touch_everything(),
                 RowMessage::Subxact(_) => {}

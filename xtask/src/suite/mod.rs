@@ -111,6 +111,7 @@ mod renames;
 mod renewal;
 mod repairs;
 mod replay;
+mod replica_mode;
 mod replica_role;
 mod returning;
 mod rewritten;
@@ -248,6 +249,7 @@ const GROUPS: &[&[Check]] = &[
     dependency_waits::CHECKS,
     statements_in_triggers::CHECKS,
     pending_checks::CHECKS,
+    replica_mode::CHECKS,
     advisory::CHECKS,
     fresh_reads::CHECKS,
     causes::CHECKS,

@@ -106,6 +106,8 @@ pub(super) struct Pending {
     constraints: HashMap<u32, Constraint>,
     /// The origin's session had these checks switched off.
     unchecked: bool,
+    /// The same for the rows that come now only.
+    is_replica: bool,
 }
 
 impl Pending {
@@ -114,13 +116,23 @@ impl Pending {
         self.groups.clear();
         self.suspects.clear();
         self.unchecked = false;
+        self.is_replica = false;
     }
 
-    /// The origin's session made no such checks: none are made here, but for rows that have failed one already.
+    /// The origin's session made no such checks: none are made here.
     pub(super) fn switch_off(&mut self) {
-        self.groups.retain(|_, group| !group.violating.is_empty());
-        self.groups.values_mut().for_each(|group| group.rows.clear());
+        self.begin();
         self.unchecked = true;
+    }
+
+    /// The origin has not checked the rows that follow, or does again. They may undo what has held for earlier ones.
+    ///
+    /// # Safety
+    /// As [`Self::before_statement`].
+    pub(super) unsafe fn set_replica_mode(&mut self, is_replica: bool) {
+        // SAFETY: the caller's promise.
+        unsafe { self.before_statement(&[]) };
+        self.is_replica = is_replica;
     }
 
     /// A row has been stored. `recheck` lists indexes that may have another row with its key.
@@ -153,7 +165,7 @@ impl Pending {
         new: *mut pg_sys::TupleTableSlot,
         recheck: *mut pg_sys::List,
     ) {
-        if self.unchecked {
+        if self.unchecked || self.is_replica {
             return;
         }
         for rule in open.rules.iter().filter(|rule| rule.on_update) {
@@ -203,7 +215,7 @@ impl Pending {
     /// # Safety
     /// The table is open.
     unsafe fn add(&mut self, open: &Open, rule: &Rule, row: pg_sys::ItemPointerData) {
-        if self.unchecked {
+        if self.unchecked || self.is_replica {
             return;
         }
         // SAFETY: the caller's promise.

@@ -161,6 +161,7 @@ extern "C-unwind" fn note(
             super::own_objects::check_written(object);
             side_effects::check_truncate(object);
             super::announce_truncated(&[object]);
+            super::unlogged::note_truncated(object);
             if writes_past_cluster::is_past() && writes_past_cluster::has_replicated_rows(object) {
                 writes_past_cluster::writes();
             }

@@ -15,7 +15,7 @@ use crate::transaction::{peer_sessions, statement_hooks};
 use mtm_core::NodeId;
 use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
 use pgrx::{PgSqlErrorCode, ereport, pg_sys};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 /// Bytes of rows that travel at a time.
 const BATCH: usize = 1 << 20;
@@ -102,6 +102,34 @@ fn has_changed_columns(table: pg_sys::Oid) -> bool {
     })
 }
 
+thread_local! {
+    /// A transaction, and the tables whose rows other nodes may lose by it. Until it commits they still show them.
+    static EMPTIED: RefCell<(u32, Vec<pg_sys::Oid>)> = const { RefCell::new((0, Vec::new())) };
+}
+
+/// Notes such a table, and returns whether it was one before.
+fn note_emptied(table: pg_sys::Oid) -> bool {
+    let transaction = statement_hooks::transaction();
+    EMPTIED.with_borrow_mut(|emptied| {
+        if emptied.0 != transaction {
+            *emptied = (transaction, Vec::new());
+        }
+        let was_one = emptied.1.contains(&table);
+        emptied.1.extend((!was_one).then_some(table));
+        was_one
+    })
+}
+
+/// Other nodes empty an unlogged table together with one that it refers to.
+pub(super) fn note_truncated(table: pg_sys::Oid) {
+    let may_refer = |class: &pg_sys::FormData_pg_class| {
+        class.relhastriggers && class.relpersistence as u8 == pg_sys::RELPERSISTENCE_UNLOGGED
+    };
+    if catalog::class(table, may_refer) == Some(true) {
+        note_emptied(table);
+    }
+}
+
 /// Before SET LOGGED: takes the rows that other nodes have of this table. They lose them when they
 /// execute the statement, and get all of them from here.
 pub(super) fn gather(table: pg_sys::Oid) {
@@ -125,10 +153,22 @@ pub(super) fn gather(table: pg_sys::Oid) {
     let name = as_utf8(&qualified_name(table));
     // A rewrite earlier in this transaction comes first on the peers, too: their rows are moved.
     let moved = is_new(table);
+    // Without new files that was rolled back.
+    let outdated = if note_emptied(table) && moved {
+        Some((
+            "This transaction has truncated the table, or has taken those rows already.",
+            "Run SET LOGGED in a transaction of its own.",
+        ))
+    } else {
+        has_changed_columns(table).then_some((
+            "This transaction has changed the table's columns or their types, and those rows have the old ones.",
+            "Run SET LOGGED first, and change the columns afterwards.",
+        ))
+    };
     let mut taken = Vec::new();
     let mut seen: Vec<String> = old_rows(table, &name).into_iter().collect();
     for node in shmem::header().peers_set().intersection(shmem::other_members()) {
-        match take(node, table, &known, &mut seen) {
+        match take(node, table, &known, &mut seen, outdated) {
             Ok(state) => taken.extend(state.map(|state| (node, state))),
             Err(error) => report::error(
                 PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
@@ -256,12 +296,13 @@ fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
 }
 
 /// Takes the rows that one node has, but not copies of what was `seen` elsewhere. Returns their state; `None` if the
-/// table is not there yet.
+/// table is not there yet. If they would be `outdated`, that is the detail and the hint of an ERROR for any.
 fn take(
     node: NodeId,
     table: pg_sys::Oid,
     known: &Known,
     seen: &mut Vec<String>,
+    outdated: Option<(&str, &str)>,
 ) -> Result<Option<String>, ConnError> {
     let name = &known.name;
     let mut conn = peer_sessions::connect(node)?;
@@ -324,12 +365,12 @@ fn take(
         if rows.is_empty() {
             return Ok(state);
         }
-        if has_changed_columns(table) {
+        if let Some((detail, hint)) = outdated {
             report::error(
                 PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
                 format!("cannot take the rows of unlogged table {name} from node {node}"),
-                "This transaction has changed the table's columns or their types, and those rows have the old ones.",
-                "Run SET LOGGED first, and change the columns afterwards.",
+                detail,
+                hint,
             );
         }
         let rows: Vec<_> = values(&rows).flatten().map(String::into_bytes).collect();

@@ -141,6 +141,7 @@ pub(crate) use touched_relations::{Touched, touch, unnoted};
 pub(crate) use truncated_tables::{
     announce_truncated, expect_truncated, is_truncated_on_origin, refuse_truncate,
 };
+pub(crate) use trusted_constraints::has_own_rows;
 pub(crate) use utility_hook::init;
 pub(crate) use writes_in_rewrites::{note_query_in_rewrites, note_writes_in_rewrites};
 

@@ -22,9 +22,9 @@ pub(super) fn emptying(wanted: bool) -> Flag {
     Flag::set(&EMPTYING, wanted)
 }
 
-/// All rows of rewritten tables are here.
-pub(crate) fn forget_emptied() {
-    EMPTIED.take();
+/// All rows of rewritten tables are here. Returns these.
+pub(crate) fn forget_emptied() -> Vec<pg_sys::Oid> {
+    EMPTIED.take()
 }
 
 /// Whether a statement executed for a peer has emptied this table: its rows come back as the origin has

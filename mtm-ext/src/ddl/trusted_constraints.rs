@@ -15,7 +15,7 @@ use std::ffi::CStr;
 use std::sync::Once;
 
 /// Whether the origin has not seen the table's rows, and this node can still refuse.
-fn has_own_rows(table: pg_sys::Oid) -> bool {
+pub(crate) fn has_own_rows(table: pg_sys::Oid) -> bool {
     // SAFETY: cache look-ups, the second of a relation that exists.
     let is_unlogged = || unsafe {
         pg_sys::get_rel_relkind(table) != 0
@@ -24,7 +24,7 @@ fn has_own_rows(table: pg_sys::Oid) -> bool {
     !applying::replays() && (is_unlogged() || local_tables::is_local(table))
 }
 
-/// As [`constraints`], unless the table or a child of it [`has_own_rows`].
+/// As [`constraints`], unless the table, one that it is to refer to, or a child of either [`has_own_rows`].
 ///
 /// # Safety
 /// `stmt` is a fresh tree of the parser.
@@ -32,12 +32,14 @@ pub(super) unsafe fn unless_rows_are_own(stmt: *mut pg_sys::AlterTableStmt) {
     // SAFETY: the caller's promise. Locks are left to the statement, which asks for the right first.
     unsafe {
         let commands = elements::<pg_sys::AlterTableCmd>((*stmt).cmds);
-        if commands.into_iter().all(|command| added(command).is_empty()) {
+        let new: Vec<_> = commands.into_iter().flat_map(|command| added(command)).collect();
+        if new.is_empty() {
             return;
         }
-        let table = look_up((*stmt).relation);
-        let family = || inheritance::with_attached(table);
-        if table == pg_sys::InvalidOid || !family().into_iter().any(has_own_rows) {
+        let parents = new.into_iter().map(|one| (*one).pktable).filter(|name| !name.is_null());
+        let tables = parents.chain([(*stmt).relation]).map(|name| look_up(name));
+        let found = tables.filter(|table| *table != pg_sys::InvalidOid);
+        if !found.flat_map(inheritance::with_attached).any(has_own_rows) {
             constraints(stmt);
         }
     }
@@ -122,11 +124,12 @@ unsafe fn run_unless_known(desc: *mut pg_sys::QueryDesc, mut wanted: compat::Wan
 /// Whether the origin's answer to such a query has to do: the rows are common, or their parents are on their way.
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn is_known(desc: *const pg_sys::QueryDesc) -> bool {
-    // SAFETY: a query that is about to run. It names the referring table first.
+    // SAFETY: a query that is about to run.
     unsafe {
         let entries = elements::<pg_sys::RangeTblEntry>((*(*desc).plannedstmt).rtable);
-        let mut tables = entries.into_iter().map(|entry| (*entry).relid);
-        !tables.next().is_some_and(has_own_rows) || tables.any(table_rewrite::was_emptied)
+        let mut tables =
+            entries.iter().map(|entry| (**entry).relid).filter(|one| *one != pg_sys::InvalidOid);
+        !tables.clone().any(has_own_rows) || tables.any(table_rewrite::was_emptied)
     }
 }
 

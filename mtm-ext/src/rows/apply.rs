@@ -288,7 +288,7 @@ impl Applier {
             Ok((Some(Rows::Ordinary), _)) => {
                 self.rewriting = self.rewriting.saturating_sub(1);
                 if self.rewriting == 0 {
-                    crate::ddl::forget_emptied();
+                    self.pending.rewritten(&crate::ddl::forget_emptied());
                 }
             }
             _ => {}

@@ -13,6 +13,9 @@ checks!("pending_checks":
     a_statement_hides_no_missing_parent,
     a_statement_hides_no_duplicate,
     what_is_mended_in_time_commits,
+    a_nodes_own_children_keep_their_parents,
+    a_new_key_needs_its_parents_on_all_nodes,
+    rows_that_are_gone_are_not_gathered,
 );
 
 const KINDS: [&str; 2] = ["", "DEFERRABLE"];
@@ -127,4 +130,66 @@ fn what_is_mended_in_time_commits(a: &Arena) -> Result<()> {
         a.run(3, "DROP TABLE IF EXISTS pc_user, pc_visit, pc_old")?;
     }
     Ok(())
+}
+
+fn a_nodes_own_children_keep_their_parents(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE TABLE pc_kept(id int PRIMARY KEY); INSERT INTO pc_kept VALUES (1);
+         CREATE UNLOGGED TABLE pc_own(up int REFERENCES pc_kept)",
+    )?;
+    a.run(2, "INSERT INTO pc_own VALUES (1)")?;
+    for change in ["SET UNLOGGED", "ALTER id TYPE int USING id + 1"] {
+        fails(&a.on(1)?, &format!("ALTER TABLE pc_kept {change}"), "40001")?;
+    }
+    a.run(1, "ALTER TABLE pc_kept ALTER id TYPE bigint USING id + 0")?;
+    a.run(2, "ALTER TABLE pc_kept SET UNLOGGED")?;
+    a.run(1, "DROP TABLE pc_kept, pc_own").map(drop)
+}
+
+fn a_new_key_needs_its_parents_on_all_nodes(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE TABLE pc_local(id int PRIMARY KEY); CREATE TABLE pc_common(id int PRIMARY KEY)",
+    )?;
+    a.run(1, "SELECT mtm.make_table_local('pc_local')")?;
+    a.run(1, "INSERT INTO pc_local VALUES (1); INSERT INTO pc_common VALUES (1)")?;
+    let add = "ALTER TABLE pc_common ADD CONSTRAINT k FOREIGN KEY (id) REFERENCES pc_local";
+    for (rest, state) in [
+        ("", "23503"),
+        (" NOT VALID; ALTER TABLE pc_common VALIDATE CONSTRAINT k", "23503"),
+        (", ADD r float DEFAULT random()", "40001"),
+    ] {
+        fails(&a.on(1)?, &format!("{add}{rest}"), state)?;
+    }
+    for node in 2..=a.cluster.nodes.len() {
+        a.run(node, "INSERT INTO pc_local VALUES (1)")?;
+    }
+    a.run(1, add)?;
+    a.run(1, "DROP TABLE pc_local, pc_common").map(drop)
+}
+
+fn rows_that_are_gone_are_not_gathered(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE TABLE pc_job(id int PRIMARY KEY); INSERT INTO pc_job VALUES (1);
+         CREATE UNLOGGED TABLE pc_log(up int REFERENCES pc_job)",
+    )?;
+    a.run(2, "INSERT INTO pc_log VALUES (1)")?;
+    let gather = "ALTER TABLE pc_log SET LOGGED";
+    for first in ["TRUNCATE pc_job CASCADE", &format!("{gather}; ALTER TABLE pc_log SET UNLOGGED")]
+    {
+        fails(&a.on(1)?, &format!("{first}; {gather}"), "0A000")?;
+    }
+    a.run(1, &format!("BEGIN; SAVEPOINT s; {gather}; ROLLBACK TO s; {gather}; COMMIT"))?;
+    a.expect("TABLE pc_log", "1")
 }

@@ -135,6 +135,13 @@ impl Pending {
         self.is_replica = is_replica;
     }
 
+    /// These tables have got the origin's rows in place of theirs. Inside a transaction.
+    pub(super) fn rewritten(&mut self, tables: &[Oid]) {
+        if !self.unchecked {
+            self.suspects.extend(tables.iter().copied().flat_map(Referring::unknown_to_origin));
+        }
+    }
+
     /// A row has been stored. `recheck` lists indexes that may have another row with its key.
     ///
     /// # Safety

@@ -3,13 +3,18 @@
 
 use super::by_query::Plans;
 use super::foreign_keys::{self, Constraint};
+use super::rules::{Want, rules};
+use crate::ddl::has_own_rows;
 use crate::pg::parse::elements;
-use crate::pg::{compat, inheritance};
+use crate::pg::{catalog, compat, inheritance};
 use crate::rows::error;
 use pgrx::pg_sys::{self, Oid};
 use std::collections::BTreeSet;
 
-/// A table with rows of its own that refer to another.
+/// `pg_constraint`, and its index by number.
+const CONSTRAINTS: (u32, u32) = (2606, 2667);
+
+/// A table that is not partitioned, and refers to another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Referring {
     child: u32,
@@ -26,6 +31,37 @@ impl Referring {
         let has_rows = |one: &Oid| super::by_query::relkind(*one) == pg_sys::RELKIND_RELATION;
         let tables = inheritance::with_attached(key.child).into_iter().filter(has_rows);
         tables.map(|one| Self { child: one.to_u32(), parent, was_validated }).collect()
+    }
+
+    /// Those in which the rewrite of a table may have left orphans that its origin could not see, as one side of their
+    /// key has each node's own rows. Inside a transaction that has locked the table.
+    pub(super) fn unknown_to_origin(table: Oid) -> Vec<Self> {
+        // SAFETY: the triggers of an open table are read before any catalog is.
+        let numbers: BTreeSet<u32> = unsafe {
+            let rel = pg_sys::try_table_open(table, pg_sys::AccessShareLock as i32);
+            if rel.is_null() {
+                return Vec::new();
+            }
+            let rules = rules((*rel).trigdesc.as_ref()).into_iter();
+            pg_sys::table_close(rel, pg_sys::NoLock as i32);
+            rules
+                .filter(|rule| rule.want != Want::Unique)
+                .map(|rule| rule.number.to_u32())
+                .collect()
+        };
+        // SAFETY: look-ups inside a transaction. A key whose columns get other values is made anew.
+        let changed = numbers.into_iter().map(Oid::from).filter_map(|number| unsafe {
+            (has_own_rows(table) || catalog::has_written(CONSTRAINTS, (1, number), |_| true))
+                .then(|| foreign_keys::load(number))?
+        });
+        let unknown = |constraint: Constraint| {
+            let parents = inheritance::with_attached(constraint.declared.parent);
+            let has_own_parents = parents.into_iter().any(has_own_rows);
+            Self::all(&constraint).into_iter().filter(move |one| {
+                one.was_validated && (has_own_parents || has_own_rows(one.child.into()))
+            })
+        };
+        changed.flat_map(unknown).collect()
     }
 
     /// Checks all its rows against the foreign keys that are between the two by now.

@@ -346,7 +346,7 @@ pub(super) fn announce(
         }
     });
     IN_BARRIER.set(false);
-    wal::flush(announced);
+    walwake::flush_for_streams(announced);
     let mut next = None;
     machine::feed_after(Input::AnnouncementDurable(gid), |state| {
         next = state.groups.flushed(proc::my_procno(), proc::now());

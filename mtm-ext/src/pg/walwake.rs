@@ -7,10 +7,11 @@
 //! they skip those records with the next announcement, or at the latest [`WAKE_EVERY_US`] later as
 //! long as the load goes on, so that little is left to skip when an announcement is waited for.
 
-use super::{compat, proc, shmem};
+use super::{compat, proc, shmem, wal};
 use core::cell::Cell;
 use core::ffi::c_int;
 use core::sync::atomic::Ordering;
+use mtm_core::Lsn;
 use pgrx::pg_sys;
 
 /// How far our streams may fall behind in records that they skip.
@@ -40,6 +41,21 @@ pub fn restore() {
     let Some(saved) = SAVED.take() else { return };
     // SAFETY: as in `suppress`.
     unsafe { pg_sys::max_wal_senders = saved };
+}
+
+/// Flushes records that our streams skip.
+pub fn flush_quietly(end: Lsn) {
+    suppress();
+    wal::flush(end);
+    restore();
+}
+
+/// Flushes records that our streams are to send, and wakes them. The server does that only in the process that
+/// writes them to disk, which may be one that flushes quietly.
+pub fn flush_for_streams(end: Lsn) {
+    flush_quietly(end);
+    shmem::header().streams_woken_us.store(proc::now().0, Ordering::Relaxed);
+    compat::wake_walsenders();
 }
 
 /// Wakes walsenders if that is due. To be called where nobody waits for this process.

@@ -59,7 +59,7 @@ pub fn check(gid: &Gid) {
 pub fn promise(gid: &Gid, rows: &[u8], notifications: Notifications) {
     let xid = xact::full_xid().map_or(0, |xid| xid.short());
     let (end, written) = (LogRecord::Open(gid, xid, rows).write(), proc::now());
-    flush(end);
+    walwake::flush_quietly(end);
     let durable = proc::now();
     FLUSH_US.set(durable.since(written));
     NOTIFICATIONS.set(notifications);
@@ -69,12 +69,6 @@ pub fn promise(gid: &Gid, rows: &[u8], notifications: Notifications) {
 /// For how many microseconds the last promise has waited for the disk; 0 if that was asked before.
 pub fn take_flush_us() -> u64 {
     FLUSH_US.take()
-}
-
-fn flush(end: Lsn) {
-    walwake::suppress();
-    wal::flush(end);
-    walwake::restore();
 }
 
 /// Microseconds after which [`turn`] has something to do at the latest.
@@ -132,7 +126,7 @@ pub fn is_nothing_left() -> bool {
     leave_nothing();
     let seen = seen_anywhere();
     if let Some(newest) = seen.iter().map(|(_, end)| *end).max() {
-        flush(newest);
+        walwake::flush_quietly(newest);
     }
     note_finished(seen);
     let open = |(_, note): (&Gid, &shmem::Note)| (note.open != 0).then_some(note.worker);
@@ -223,7 +217,7 @@ fn end(gid: &Gid, commit: bool) {
 fn close(gid: &Gid) {
     let end = LogRecord::Closed(gid).write();
     prepared::abort();
-    flush(end);
+    walwake::flush_quietly(end);
     machine::feed_after(Input::Finished(*gid), |state| {
         state.notes.remove(gid);
     });
@@ -271,7 +265,7 @@ fn note_durable(now: bool) {
         seen.back().filter(|_| due).map(|(_, end, _)| *end)
     });
     if let Some(end) = newest {
-        flush(end);
+        walwake::flush_quietly(end);
     }
     if SEEN.with_borrow(VecDeque::is_empty) {
         return;

@@ -1,6 +1,8 @@
 //! Which rows a transaction changes, or a statement reads, in a few words (specs/adr/0123).
 //!
-//! Tables share 64 places, and keys 256, so two may seem to meet that do not. Never the other way round.
+//! Tables share 64 places, and keys 1024, so two may seem to meet that do not. Never the other way round.
+
+const KEY_WORDS: usize = 16;
 
 /// Rows of tables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -9,15 +11,15 @@ pub struct Reach {
     whole: u64,
     /// Tables of which it is only rows with one of the `keys`.
     by_key: u64,
-    keys: [u64; 4],
+    keys: [u64; KEY_WORDS],
     /// Tables of which it is the locks of rows.
     locks: u64,
 }
 
-/// The place of a number in a set: its word if there are four, and its bit.
+/// The place of a number in a set: its word among the keys, and its bit.
 const fn place(number: u64) -> (usize, u64) {
     let mixed = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    ((mixed >> 56) as usize % 4, 1 << (mixed >> 58))
+    ((mixed >> 54) as usize % KEY_WORDS, 1 << (mixed >> 58))
 }
 
 /// A number for a key that is no number.
@@ -28,7 +30,7 @@ pub fn of_bytes(key: &[u8]) -> u64 {
 
 impl Reach {
     /// No row.
-    pub const NONE: Self = Self { whole: 0, by_key: 0, keys: [0; 4], locks: 0 };
+    pub const NONE: Self = Self { whole: 0, by_key: 0, keys: [0; KEY_WORDS], locks: 0 };
     /// All rows of all tables.
     pub const ALL: Self = Self { whole: u64::MAX, locks: u64::MAX, ..Self::NONE };
 
@@ -47,7 +49,7 @@ impl Reach {
     /// The rows of a table whose key gives this number. Equal keys must give the same.
     #[must_use]
     pub const fn of_key(table: u32, key: u64) -> Self {
-        let (mut keys, (word, bit)) = ([0; 4], place(key));
+        let (mut keys, (word, bit)) = ([0; KEY_WORDS], place(key));
         keys[word] = bit;
         Self { by_key: Self::table(table), keys, ..Self::NONE }
     }
@@ -124,7 +126,7 @@ mod tests {
     #[test]
     fn few_other_keys_meet() {
         let met = (2..1000).filter(|key| Reach::of_key(7, 1).meets(Reach::of_key(7, *key))).count();
-        assert!(met < 8, "{met}");
+        assert!(met < 3, "{met}");
         assert!(!Reach::of_key(7, 1).meets(Reach::of_key(8, 1)));
     }
 }

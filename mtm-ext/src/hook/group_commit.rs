@@ -44,7 +44,7 @@ pub(super) fn is_possible() -> bool {
         && !commit_record::has_origin()
         // Peers would check the keys of none of the group.
         && !crate::ddl::is_replica()
- && !crate::rows::replica_mode::has_said()
+        && !crate::rows::replica_mode::has_said()
         && !foreign_data::is_used()
         && !crate::rows::custom_settings::has_said()
         && crate::rows::unidentified::table().is_none()
@@ -230,7 +230,8 @@ pub(super) fn take_committed() -> Option<Gid> {
     let gid = COMMITTED.take()?;
     let readers: Vec<_> = shmem::node(|state| {
         state.mine().hidden = false;
-        state.readers().collect()
+        let after = |reader: proc::ProcNo| state.backends[reader as usize].reads_after;
+        state.readers().filter(|one| after(*one).is_none_or(|it| it == proc::my_procno())).collect()
     });
     readers.into_iter().for_each(proc::wake);
     Some(gid)

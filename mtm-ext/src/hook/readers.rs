@@ -145,6 +145,11 @@ fn wait(look: &Look) -> bool {
         let slow = shmem::node(|state| {
             passed |= forget_ended(state, look.came, &mut left);
             state.read(!left.is_empty());
+            // They are woken in this order, so the last one tends to end last.
+            state.mine().reads_after = left.iter().rev().find_map(|awaited| match awaited {
+                Awaited::Hidden(process, _) => Some(*process),
+                Awaited::Named(_) => None,
+            });
             let named = |awaited: &Awaited| match awaited {
                 Awaited::Named(gid) => Some(*gid),
                 Awaited::Hidden(..) => None,

@@ -144,6 +144,8 @@ pub struct Backend {
     pub locked: Option<Locked>,
     /// It reads, and waits for what is promised.
     pub reads: bool,
+    /// If so, a process whose hidden transaction is among that: the end of no other one lets it go on.
+    pub reads_after: Option<ProcNo>,
 }
 
 /// A few tables; the other places are 0.
@@ -240,6 +242,7 @@ impl Backend {
         changes: None,
         locked: None,
         reads: false,
+        reads_after: None,
     };
 }
 

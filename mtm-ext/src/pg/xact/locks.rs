@@ -188,11 +188,16 @@ fn each_lock_of(at: ProcNo, mut each: impl FnMut(&pg_sys::LOCKTAG, i32)) {
     unsafe {
         let process = (*pg_sys::ProcGlobal).allProcs.add(at as usize);
         for partition in 0..(*process).myProcLocks.len() {
+            let head = compat::held_locks(process, partition);
+            // Most are empty. Others add to our own only what they take from the fast path, under `fpInfoLock`: who
+            // has looked there before misses nothing.
+            if process == pg_sys::MyProc && (&raw const (*head).next).read_volatile() == head {
+                continue;
+            }
             let lock = &raw mut (*pg_sys::MainLWLockArray
                 .add(pg_sys::LOCK_MANAGER_LWLOCK_OFFSET as usize + partition))
             .lock;
             pg_sys::LWLockAcquire(lock, pg_sys::LWLockMode::LW_SHARED);
-            let head = compat::held_locks(process, partition);
             let mut at = (*head).next;
             while !at.is_null() && at != head {
                 let held = &*at.byte_sub(link).cast::<pg_sys::PROCLOCK>();

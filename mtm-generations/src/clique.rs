@@ -35,12 +35,16 @@ pub fn largest_clique(matrix: &Connectivity, nodes: NodeSet) -> NodeSet {
     best_clique(matrix, nodes, |clique| clique.len())
 }
 
-/// The clique among `nodes` that is worth most. A set must not be worth less than a part of it.
+/// The clique among `nodes` that is worth most. A set must be worth more than a part of it.
 pub(crate) fn best_clique<W: Ord>(
     matrix: &Connectivity,
     nodes: NodeSet,
     worth: impl Fn(NodeSet) -> W,
 ) -> NodeSet {
+    // The usual case, which each commit asks for several times.
+    if nodes.iter().all(|node| matrix.rows[node.index()].with(node).intersection(nodes) == nodes) {
+        return nodes;
+    }
     let mut adjacent = [NodeSet::EMPTY; MAX_NODES as usize];
     for node in nodes {
         adjacent[node.index()] = matrix.neighbours(node).intersection(nodes);

@@ -122,10 +122,9 @@ fn note_emptied(table: pg_sys::Oid) -> bool {
 
 /// Other nodes empty an unlogged table together with one that it refers to.
 pub(super) fn note_truncated(table: pg_sys::Oid) {
-    let may_refer = |class: &pg_sys::FormData_pg_class| {
-        class.relhastriggers && class.relpersistence as u8 == pg_sys::RELPERSISTENCE_UNLOGGED
-    };
-    if catalog::class(table, may_refer) == Some(true) {
+    if catalog::class(table, |class| class.relpersistence as u8)
+        == Some(pg_sys::RELPERSISTENCE_UNLOGGED)
+    {
         note_emptied(table);
     }
 }

@@ -234,11 +234,13 @@ impl Applier {
                     on_peer::note(bytes).unwrap_or_else(|e| error::malformed(&e));
                 }
                 RowMessage::Ddl(bytes) if let Some(is_replica) = replica_mode::decode(bytes) => {
-                    self.settle();
                     // For whoever recovers from this node.
                     LogRecord::Ddl(bytes).write();
-                    // SAFETY: inside the transaction; all tables are closed.
-                    unsafe { self.pending.set_replica_mode(is_replica) }
+                    if self.pending.set_replica_mode(is_replica) {
+                        self.settle();
+                        // SAFETY: inside the transaction; all tables are closed.
+                        unsafe { self.pending.before_statement(&[]) }
+                    }
                 }
                 RowMessage::Ddl(bytes) if is_signatures(bytes) => {
                     super::signatures::check(bytes, self.is_committed)

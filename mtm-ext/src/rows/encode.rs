@@ -204,7 +204,8 @@ impl RowEncoder {
 
     /// Takes notice of a message about a schema change.
     pub fn heed(&mut self, ddl: &[u8]) {
-        if self.signs() || signatures::are_needed_after(ddl) {
+        let is_mode = mtm_logrep::replica_mode::decode(ddl).is_some();
+        if self.signs() && !is_mode || signatures::are_needed_after(ddl) {
             self.sign_anew();
         }
     }

@@ -88,6 +88,7 @@ fn a_statement_hides_no_duplicate(a: &Arena) -> Result<()> {
         "ALTER TABLE pc_seat SET TABLESPACE pc_space",
         "ALTER INDEX pc_once SET TABLESPACE pc_space",
         "ALTER TABLE pc_seat ALTER id TYPE bigint",
+        "SET session_replication_role = replica; UPDATE pc_seat SET id = 4 WHERE id = 3; RESET ALL",
     ];
     for (key, state) in [("UNIQUE (v)", "23505"), ("EXCLUDE (v WITH =)", "23P01")] {
         // A new table each time: rows that are rolled back after SET TABLESPACE stay in its indexes, on any server.

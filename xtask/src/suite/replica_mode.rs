@@ -63,6 +63,7 @@ fn other_rows_are_checked(a: &Arena) -> Result<()> {
     a.run(1, &functions)?;
     for sql in [
         format!("{child}; {OFF}; {orphan}"),
+        format!("{child}; {OFF}; UPDATE rm_rest SET id = id; UPDATE rm_rest SET id = id; {ON}"),
         format!("{OFF}; {orphan}; CREATE TABLE rm_made(); {ON}; {child}"),
         format!("{OFF}; DO 'BEGIN {orphan}, (2); EXCEPTION WHEN OTHERS THEN END'; {ON}; {child}"),
         "INSERT INTO rm_rest VALUES (rm_loads())".to_owned(),

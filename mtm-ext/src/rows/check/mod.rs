@@ -18,8 +18,9 @@ mod referring_tables;
 mod rules;
 
 use rules::Want;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use pgrx::itemptr::{item_pointer_to_u64, u64_to_item_pointer};
 use pgrx::pg_sys::{self, Oid};
 
 pub(super) use rules::{Rule, is_of_parent, rules};
@@ -33,6 +34,9 @@ use by_query::Plans;
 use foreign_keys::Constraint;
 use referring_tables::Referring;
 
+/// So many rows of a foreign key are tried together before a statement.
+const TRIED_AT_ONCE: usize = 128;
+
 /// Checks of one constraint on rows of one table.
 struct Group {
     /// Where the table's rows were.
@@ -40,14 +44,28 @@ struct Group {
     /// The index of a unique or exclusion constraint, and where that was.
     index: Option<(Oid, Oid)>,
     rows: Vec<pg_sys::ItemPointerData>,
-    /// Rows that have violated the foreign key when a statement came.
-    violating: VecDeque<pg_sys::ItemPointerData>,
+    /// The places of rows that have violated the foreign key when a statement came, or were not tried after such a one.
+    doubtful: BTreeSet<u64>,
     /// The tables that may have had the orphans then.
     referring: BTreeSet<Referring>,
 }
 
 /// The table, what is wanted by which foreign key or index, and where the table's rows were at first.
 type Key = (u32, Want, u32, u32);
+
+/// # Safety
+/// The table is open.
+unsafe fn key(open: &Open, rule: &Rule) -> Key {
+    // SAFETY: the caller's promise.
+    let (relid, storage) = unsafe { ((*open.rel).rd_id, (*(*open.rel).rd_rel).relfilenode) };
+    (relid.to_u32(), rule.want, rule.number.to_u32(), storage.to_u32())
+}
+
+fn row_at(place: u64) -> pg_sys::ItemPointerData {
+    let mut row = pg_sys::ItemPointerData::default();
+    u64_to_item_pointer(place, &mut row);
+    row
+}
 
 impl Group {
     /// Checks the rows against their foreign key, and returns whether all are done with. An ERROR for a violation
@@ -76,12 +94,20 @@ impl Group {
             }
             found
         };
-        // Only up to the first that still does: there may be a statement for each row.
-        while self.violating.front().is_some_and(|row| violating(&[*row]).is_empty()) {
-            self.violating.pop_front();
+        let mut rows = core::mem::take(&mut self.rows);
+        if is_due {
+            rows.extend(core::mem::take(&mut self.doubtful).into_iter().map(row_at));
+            return violating(&rows).is_empty();
         }
-        self.violating.extend(violating(&core::mem::take(&mut self.rows)));
-        self.violating.is_empty()
+        // Only up to the first violation: there may be a statement for each row, and children need not have an index.
+        while self.doubtful.first().is_some_and(|place| violating(&[row_at(*place)]).is_empty()) {
+            self.doubtful.pop_first();
+        }
+        for some in rows.chunks(TRIED_AT_ONCE) {
+            let left = if self.doubtful.is_empty() { &violating(some) } else { some };
+            self.doubtful.extend(left.iter().copied().map(item_pointer_to_u64));
+        }
+        self.doubtful.is_empty()
     }
 
     /// The index that has these rows after the last statement. None if it is dropped, or built anew with the table,
@@ -125,14 +151,15 @@ impl Pending {
         self.unchecked = true;
     }
 
-    /// The origin has not checked the rows that follow, or does again. They may undo what has held for earlier ones.
-    ///
-    /// # Safety
-    /// As [`Self::before_statement`].
-    pub(super) unsafe fn set_replica_mode(&mut self, is_replica: bool) {
-        // SAFETY: the caller's promise.
-        unsafe { self.before_statement(&[]) };
+    /// The origin has not checked the rows that follow, or does again. Returns whether [`Self::before_statement`] is
+    /// needed first: they may undo what holds for earlier ones.
+    pub(super) fn set_replica_mode(&mut self, is_replica: bool) -> bool {
         self.is_replica = is_replica;
+        is_replica
+            && self
+                .groups
+                .iter()
+                .any(|(key, group)| key.1 != Want::Unique && !group.rows.is_empty())
     }
 
     /// These tables have got the origin's rows in place of theirs. Inside a transaction.
@@ -172,8 +199,12 @@ impl Pending {
         new: *mut pg_sys::TupleTableSlot,
         recheck: *mut pg_sys::List,
     ) {
-        if self.unchecked || self.is_replica {
+        if self.unchecked {
             return;
+        }
+        if self.is_replica {
+            // SAFETY: the caller's promise.
+            return unsafe { self.follow_row(open, (*new).tts_tid, recheck) };
         }
         for rule in open.rules.iter().filter(|rule| rule.on_update) {
             // SAFETY: the caller's promise; PostgreSQL decides as it does for its own triggers.
@@ -203,6 +234,30 @@ impl Pending {
         }
     }
 
+    /// An update that needs no check does not end those that its row is waiting for.
+    ///
+    /// # Safety
+    /// As [`Self::updated`].
+    unsafe fn follow_row(
+        &mut self,
+        open: &Open,
+        new: pg_sys::ItemPointerData,
+        recheck: *mut pg_sys::List,
+    ) {
+        for rule in open.rules.iter().filter(|rule| rule.on_update) {
+            // SAFETY: the caller's promise.
+            unsafe {
+                let Some(group) = self.groups.get_mut(&key(open, rule)) else { continue };
+                let old = item_pointer_to_u64((*open.local).tts_tid);
+                if rule.want == Want::Unique && rule.is_in(recheck) {
+                    group.rows.push(new);
+                } else if rule.want == Want::Parent && group.doubtful.remove(&old) {
+                    group.doubtful.insert(item_pointer_to_u64(new));
+                }
+            }
+        }
+    }
+
     /// The row in `open.local` has been removed.
     ///
     /// # Safety
@@ -226,14 +281,13 @@ impl Pending {
             return;
         }
         // SAFETY: the caller's promise.
-        let (relid, storage) = unsafe { ((*open.rel).rd_id, (*(*open.rel).rd_rel).relfilenode) };
-        let key = (relid.to_u32(), rule.want, rule.number.to_u32(), storage.to_u32());
+        let key = unsafe { key(open, rule) };
         let group = self.groups.entry(key).or_insert_with(|| Group {
-            storage,
+            storage: key.3.into(),
             index: (rule.want == Want::Unique)
                 .then(|| (rule.number, catalog::storage(rule.number))),
             rows: Vec::new(),
-            violating: VecDeque::new(),
+            doubtful: BTreeSet::new(),
             referring: BTreeSet::new(),
         });
         group.rows.push(row);

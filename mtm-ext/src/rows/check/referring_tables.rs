@@ -5,7 +5,6 @@ use super::by_query::Plans;
 use super::foreign_keys::{self, Constraint};
 use super::rules::{Want, rules};
 use crate::ddl::has_own_rows;
-use crate::pg::parse::elements;
 use crate::pg::{catalog, compat, inheritance};
 use crate::rows::error;
 use pgrx::pg_sys::{self, Oid};
@@ -36,21 +35,8 @@ impl Referring {
     /// Those in which the rewrite of a table may have left orphans that its origin could not see, as one side of their
     /// key has each node's own rows. Inside a transaction that has locked the table.
     pub(super) fn unknown_to_origin(table: Oid) -> Vec<Self> {
-        // SAFETY: the triggers of an open table are read before any catalog is.
-        let numbers: BTreeSet<u32> = unsafe {
-            let rel = pg_sys::try_table_open(table, pg_sys::AccessShareLock as i32);
-            if rel.is_null() {
-                return Vec::new();
-            }
-            let rules = rules((*rel).trigdesc.as_ref()).into_iter();
-            pg_sys::table_close(rel, pg_sys::NoLock as i32);
-            rules
-                .filter(|rule| rule.want != Want::Unique)
-                .map(|rule| rule.number.to_u32())
-                .collect()
-        };
         // SAFETY: look-ups inside a transaction. A key whose columns get other values is made anew.
-        let changed = numbers.into_iter().map(Oid::from).filter_map(|number| unsafe {
+        let changed = enforced_keys(table).filter_map(|number| unsafe {
             (has_own_rows(table) || catalog::has_written(CONSTRAINTS, (1, number), |_| true))
                 .then(|| foreign_keys::load(number))?
         });
@@ -69,19 +55,13 @@ impl Referring {
     /// # Safety
     /// Inside a transaction with an active snapshot.
     pub(super) unsafe fn check(self, plans: &mut Plans) {
-        // SAFETY: the caller's promise; the server's list is copied before any catalog is read.
-        unsafe {
-            let child = pg_sys::try_table_open(self.child.into(), pg_sys::RowShareLock as i32);
-            if child.is_null() {
-                return;
-            }
-            error::begin_row(self.child.into());
-            let keys = elements::<pg_sys::ForeignKeyCacheInfo>(pg_sys::RelationGetFKeyList(child));
-            let numbers: Vec<Oid> = keys.into_iter().map(|key| (*key).conoid).collect();
-            pg_sys::table_close(child, pg_sys::NoLock as i32);
-            for number in numbers {
+        error::begin_row(self.child.into());
+        for number in enforced_keys(self.child.into()) {
+            // SAFETY: the caller's promise.
+            unsafe {
                 let is_meant = compat::foreign_key(number).is_some_and(|key| {
-                    key.parent.to_u32() == self.parent && (key.is_validated || !self.was_validated)
+                    (key.child.to_u32(), key.parent.to_u32()) == (self.child, self.parent)
+                        && (key.is_validated || !self.was_validated)
                 });
                 if is_meant && let Some(constraint) = foreign_keys::load(number) {
                     foreign_keys::check_whole(&constraint, plans);
@@ -89,4 +69,21 @@ impl Referring {
             }
         }
     }
+}
+
+/// The foreign keys from and to a table that have triggers there; none if it is gone. Inside a transaction.
+fn enforced_keys(table: Oid) -> impl Iterator<Item = Oid> {
+    let mut numbers = BTreeSet::new();
+    // SAFETY: the triggers of an open table are read before any catalog is.
+    unsafe {
+        let rel = pg_sys::try_table_open(table, pg_sys::AccessShareLock as i32);
+        if !rel.is_null() {
+            let keys = rules((*rel).trigdesc.as_ref())
+                .into_iter()
+                .filter(|rule| rule.want != Want::Unique);
+            numbers.extend(keys.map(|rule| rule.number.to_u32()));
+            pg_sys::table_close(rel, pg_sys::NoLock as i32);
+        }
+    }
+    numbers.into_iter().map(Oid::from)
 }

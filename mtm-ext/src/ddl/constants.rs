@@ -3,13 +3,11 @@
 
 use super::acl::{self, Row};
 use super::describe::{DEFAULTS, as_oid};
+use crate::pg::lockwait::Object;
 use crate::pg::parse::c_text;
 use crate::pg::{compat, ranges};
 use crate::rows;
 use pgrx::pg_sys::{self, Datum, Oid};
-
-/// An object: its catalog, and its number there.
-type Object = (Oid, Oid);
 
 /// Those of the expressions that this transaction has written for an object, but for the server's own.
 pub(super) fn named_by((class, oid): Object) -> Vec<Object> {

@@ -164,14 +164,9 @@ impl Set {
 
     /// Takes out the rows by which the statement would find this object, and returns copies of them.
     fn hide(&self, (class, object): (Oid, Oid)) -> Vec<(Need, pg_sys::HeapTuple)> {
-        let (mut rows, lock) = (Vec::new(), pg_sys::AccessShareLock as i32);
-        // SAFETY: locks of this transaction. Who drops the object or gives it away waits for them, and not for its rows.
-        unsafe {
-            match class {
-                pg_sys::RelationRelationId => pg_sys::LockRelationOid(object, lock),
-                _ => pg_sys::LockDatabaseObject(class, object, 0, lock),
-            }
-        }
+        // Who drops the object or gives it away waits for this lock, and not for its rows.
+        crate::pg::lockwait::lock((class, object), pg_sys::AccessShareLock as i32);
+        let mut rows = Vec::new();
         needs_of(class, object, |need, row| {
             if self.has(need) {
                 // SAFETY: the row of a running scan.

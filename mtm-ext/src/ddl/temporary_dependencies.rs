@@ -2,6 +2,7 @@
 
 use super::effects::{Effect, Effects};
 use crate::pg::catalog;
+use crate::pg::lockwait::Object;
 use crate::pg::parse::tag;
 use crate::report;
 use pgrx::PgSqlErrorCode;
@@ -9,9 +10,6 @@ use pgrx::pg_sys::{self, NodeTag, ObjectAddress, ObjectType};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashSet};
 use std::ffi::CStr;
-
-/// An object: its catalog, and its number there.
-type Object = (pg_sys::Oid, pg_sys::Oid);
 
 /// pg_depend, and its indexes by what depends and by what is needed.
 const DEPENDENCIES: u32 = 2608;

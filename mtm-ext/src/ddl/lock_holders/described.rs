@@ -5,14 +5,12 @@ use crate::ddl::acl::{self, Row};
 use crate::ddl::describe::{DEFAULTS, as_oid};
 use crate::ddl::temporary_dependencies as dependencies;
 use crate::ddl::{constants, references};
+use crate::pg::lockwait::Object;
 use crate::pg::parse::bytes;
 use crate::pg::{catalog, lockwait, xact};
 use crate::rows;
 use pgrx::pg_sys::{self, Oid};
 use std::collections::{BTreeSet, HashSet};
-
-/// An object: its catalog, and its number there.
-type Object = (Oid, Oid);
 
 /// A GRANT on all tables must not fill the table of locks: of more objects, all that their owners have are locked at once.
 const MOST: usize = 256;

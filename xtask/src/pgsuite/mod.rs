@@ -207,10 +207,18 @@ fn none(standstills: &[String]) -> Result<()> {
 }
 
 fn few(found: &BTreeMap<String, Differences>) -> Result<()> {
-    // Only their very number: one line more or less is something new.
-    let counts = found.iter().map(|(test, what)| (test.as_str(), what.counted()));
-    let count: usize =
-        counts.filter(|one| !OF_REFUSALS.contains(one)).map(|(_, lines)| lines).sum();
+    let mut count = 0;
+    for (test, what) in found {
+        let lines = what.counted();
+        match OF_REFUSALS.iter().find(|(name, _)| name == test) {
+            // Older minor releases have no such rows in it.
+            Some((_, expected)) => ensure!(
+                [0, *expected].contains(&lines),
+                "{lines} changed lines in {test}, not {expected}"
+            ),
+            None => count += lines,
+        }
+    }
     ensure!(count <= ALLOWED, "{count} changed lines, at most {ALLOWED} are allowed");
     // However few its lines are: these tests do not race.
     let mut lines = found.values().flat_map(|what| &what.0).flat_map(|hunk| &hunk.lines);

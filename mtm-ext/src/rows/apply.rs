@@ -236,11 +236,7 @@ impl Applier {
                 RowMessage::Ddl(bytes) if let Some(is_replica) = replica_mode::decode(bytes) => {
                     // For whoever recovers from this node.
                     LogRecord::Ddl(bytes).write();
-                    if self.pending.set_replica_mode(is_replica) {
-                        self.settle();
-                        // SAFETY: inside the transaction; all tables are closed.
-                        unsafe { self.pending.before_statement(&[]) }
-                    }
+                    self.pending.set_replica_mode(is_replica);
                 }
                 RowMessage::Ddl(bytes) if is_signatures(bytes) => {
                     super::signatures::check(bytes, self.is_committed)
@@ -253,7 +249,7 @@ impl Applier {
                         // SAFETY: inside the transaction; all tables are closed.
                         Ok(Message::Statement(_)) => unsafe {
                             self.has_statements = true;
-                            self.pending.before_statement(&[]);
+                            self.pending.try_all(&[]);
                         },
                         _ => {}
                     }
@@ -340,6 +336,19 @@ impl Applier {
         }
     }
 
+    /// As [`Self::row_begins`], for a row that is written.
+    fn change_begins(&mut self, table: u32) -> Box<Open> {
+        let open = self.row_begins(table, WRITES);
+        if !self.pending.come_before(&open) {
+            return open;
+        }
+        self.row_ends(table, open);
+        self.settle();
+        // SAFETY: inside the transaction; all tables are closed.
+        unsafe { self.pending.try_all(&[]) };
+        self.row_begins(table, WRITES)
+    }
+
     /// Inserts rows of one table: together, as COPY does, if nobody can look at the table in between.
     fn insert_all(&mut self, table: u32, rows: &[Tuple<'_>]) {
         let Some((first, rest)) = rows.split_first() else { return };
@@ -348,7 +357,7 @@ impl Applier {
         if rest.len() < BATCH_MIN || !takes_batches {
             return rest.iter().for_each(|new| self.insert(table, new));
         }
-        let mut open = self.row_begins(table, WRITES);
+        let mut open = self.change_begins(table);
         let mut slots = open.batch(rest.len());
         // SAFETY: as COPY FROM does, on an open table of this transaction; the slots are its own.
         unsafe {
@@ -365,7 +374,7 @@ impl Applier {
     }
 
     fn insert(&mut self, table: u32, new: &Tuple<'_>) {
-        let open = self.row_begins(table, WRITES);
+        let open = self.change_begins(table);
         // SAFETY: as PostgreSQL's own apply worker does, on an open table of this transaction.
         unsafe {
             self.store(&open, table, new, None, open.remote);
@@ -376,7 +385,7 @@ impl Applier {
     }
 
     fn update(&mut self, table: u32, old: Option<Old<'_>>, new: &Tuple<'_>) {
-        let mut open = self.row_begins(table, WRITES);
+        let mut open = self.change_begins(table);
         // An old row or key means that the key may change.
         let strength = if old.is_some() { Strength::Update } else { Strength::NoKeyUpdate };
         // SAFETY: as `insert`.
@@ -396,7 +405,7 @@ impl Applier {
     }
 
     fn delete(&mut self, table: u32, old: Old<'_>, moves: bool) {
-        let mut open = self.row_begins(table, WRITES);
+        let mut open = self.change_begins(table);
         // SAFETY: as `insert`.
         unsafe {
             self.store_wanted(&mut open, table, Some(old), None);
@@ -776,7 +785,7 @@ impl Applier {
             let open = |table| self.open_relation(table, lock);
             let named: Vec<pg_sys::Relation> = tables.iter().map(open).collect();
             let emptied: Vec<pg_sys::Oid> = named.iter().map(|rel| (**rel).rd_id).collect();
-            self.pending.before_statement(&emptied);
+            self.pending.try_all(&emptied);
             emptied.iter().for_each(|table| self.changed.table(*table));
             pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot());
             truncate::empty(&named, restart);

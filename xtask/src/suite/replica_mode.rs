@@ -12,6 +12,7 @@ checks!("replica_mode":
     orphans_of_a_part_of_a_transaction,
     other_rows_are_checked,
     orphans_of_a_definers_function,
+    triggers_of_one_side_are_disabled,
 );
 
 const OFF: &str = "SET session_replication_role = replica";
@@ -66,6 +67,9 @@ fn other_rows_are_checked(a: &Arena) -> Result<()> {
         format!("{child}; {OFF}; UPDATE rm_rest SET id = id; UPDATE rm_rest SET id = id; {ON}"),
         format!("{OFF}; {orphan}; CREATE TABLE rm_made(); {ON}; {child}"),
         format!("{OFF}; DO 'BEGIN {orphan}, (2); EXCEPTION WHEN OTHERS THEN END'; {ON}; {child}"),
+        format!(
+            "{child}; ALTER TABLE rm_rest_part DISABLE TRIGGER ALL; UPDATE rm_rest SET id = id"
+        ),
         "INSERT INTO rm_rest VALUES (rm_loads())".to_owned(),
         format!("{OFF}; INSERT INTO rm_rest VALUES (rm_checks())"),
     ] {
@@ -83,4 +87,17 @@ fn orphans_of_a_definers_function(a: &Arena) -> Result<()> {
     owner(a, "rm_caller")?.run("SELECT public.rm_imports()")?;
     a.expect("SELECT id FROM rm_lent", "1")?;
     a.run(1, "DROP TABLE rm_lent").map(drop)
+}
+
+fn triggers_of_one_side_are_disabled(a: &Arena) -> Result<()> {
+    tables(a, "rm_side")?;
+    for (table, sql) in [
+        ("rm_side_part", "DELETE FROM rm_side_up; INSERT INTO rm_side VALUES (1)"),
+        ("rm_side_up", "INSERT INTO rm_side VALUES (2); DELETE FROM rm_side_up"),
+    ] {
+        a.run(1, "INSERT INTO rm_side_up VALUES (1), (2)")?;
+        a.run(2, &format!("ALTER TABLE {table} DISABLE TRIGGER ALL; {sql}; ALTER TABLE {table} ENABLE TRIGGER ALL"))?;
+    }
+    a.expect("SELECT sum(id) FROM rm_side", "3")?;
+    a.run(1, "DROP TABLE rm_side").map(drop)
 }

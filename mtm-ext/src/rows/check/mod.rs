@@ -132,7 +132,7 @@ pub(super) struct Pending {
     constraints: HashMap<u32, Constraint>,
     /// The origin's session had these checks switched off.
     unchecked: bool,
-    /// The same for the rows that come now only.
+    /// The rows that come now were written in replica mode.
     is_replica: bool,
 }
 
@@ -151,11 +151,15 @@ impl Pending {
         self.unchecked = true;
     }
 
-    /// The origin has not checked the rows that follow, or does again. Returns whether [`Self::before_statement`] is
-    /// needed first: they may undo what holds for earlier ones.
-    pub(super) fn set_replica_mode(&mut self, is_replica: bool) -> bool {
+    /// Whether the rows that follow were written in replica mode.
+    pub(super) const fn set_replica_mode(&mut self, is_replica: bool) {
         self.is_replica = is_replica;
-        is_replica
+    }
+
+    /// Whether checks are to be [tried](Self::try_all) before a row of this table, which may undo unchecked what holds
+    /// for earlier ones.
+    pub(super) fn come_before(&self, open: &Open) -> bool {
+        open.rules.iter().any(|rule| !rule.fires(self.is_replica))
             && self
                 .groups
                 .iter()
@@ -202,13 +206,13 @@ impl Pending {
         if self.unchecked {
             return;
         }
-        if self.is_replica {
-            // SAFETY: the caller's promise.
-            return unsafe { self.follow_row(open, (*new).tts_tid, recheck) };
-        }
         for rule in open.rules.iter().filter(|rule| rule.on_update) {
             // SAFETY: the caller's promise; PostgreSQL decides as it does for its own triggers.
             unsafe {
+                if !rule.fires(self.is_replica) {
+                    self.follow_row(open, rule, (*new).tts_tid, recheck);
+                    continue;
+                }
                 let (old, trigger) = (open.local, rule.trigger);
                 let row = match rule.want {
                     Want::Unique => rule.is_in(recheck).then(|| (*new).tts_tid),
@@ -234,26 +238,25 @@ impl Pending {
         }
     }
 
-    /// An update that needs no check does not end those that its row is waiting for.
+    /// An update that needs no check does not end one that its row is waiting for.
     ///
     /// # Safety
     /// As [`Self::updated`].
     unsafe fn follow_row(
         &mut self,
         open: &Open,
+        rule: &Rule,
         new: pg_sys::ItemPointerData,
         recheck: *mut pg_sys::List,
     ) {
-        for rule in open.rules.iter().filter(|rule| rule.on_update) {
-            // SAFETY: the caller's promise.
-            unsafe {
-                let Some(group) = self.groups.get_mut(&key(open, rule)) else { continue };
-                let old = item_pointer_to_u64((*open.local).tts_tid);
-                if rule.want == Want::Unique && rule.is_in(recheck) {
-                    group.rows.push(new);
-                } else if rule.want == Want::Parent && group.doubtful.remove(&old) {
-                    group.doubtful.insert(item_pointer_to_u64(new));
-                }
+        // SAFETY: the caller's promise.
+        unsafe {
+            let Some(group) = self.groups.get_mut(&key(open, rule)) else { return };
+            let old = item_pointer_to_u64((*open.local).tts_tid);
+            if rule.want == Want::Unique && rule.is_in(recheck) {
+                group.rows.push(new);
+            } else if rule.want == Want::Parent && group.doubtful.remove(&old) {
+                group.doubtful.insert(item_pointer_to_u64(new));
             }
         }
     }
@@ -277,7 +280,7 @@ impl Pending {
     /// # Safety
     /// The table is open.
     unsafe fn add(&mut self, open: &Open, rule: &Rule, row: pg_sys::ItemPointerData) {
-        if self.unchecked || self.is_replica {
+        if self.unchecked || !rule.fires(self.is_replica) {
             return;
         }
         // SAFETY: the caller's promise.
@@ -293,11 +296,11 @@ impl Pending {
         group.rows.push(row);
     }
 
-    /// Tries the checks before a statement. Those of the tables that it empties are due.
+    /// Tries the checks early. Those of tables that are about to be emptied are due.
     ///
     /// # Safety
     /// Inside a transaction, with no table of the caller's open.
-    pub(super) unsafe fn before_statement(&mut self, emptied: &[Oid]) {
+    pub(super) unsafe fn try_all(&mut self, emptied: &[Oid]) {
         // SAFETY: the caller's promise.
         unsafe { self.check(|relid| emptied.contains(&relid)) }
     }
@@ -305,7 +308,7 @@ impl Pending {
     /// Makes all checks.
     ///
     /// # Safety
-    /// As [`Self::before_statement`].
+    /// As [`Self::try_all`].
     pub(super) unsafe fn check_all(&mut self) {
         // SAFETY: the caller's promise.
         unsafe {

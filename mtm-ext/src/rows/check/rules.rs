@@ -14,6 +14,8 @@ pub(in crate::rows) struct Rule {
     pub(super) on_insert: bool,
     pub(super) on_update: bool,
     pub(super) on_delete: bool,
+    /// `tgenabled`.
+    enabled: u8,
     /// The result relation's own copy.
     pub(super) trigger: *mut pg_sys::Trigger,
     /// What [`super::cast_keys::columns`] says, once a row is updated.
@@ -21,6 +23,15 @@ pub(in crate::rows) struct Rule {
 }
 
 impl Rule {
+    /// Whether the origin has made this check, in replica mode or not.
+    pub(super) const fn fires(&self, is_replica: bool) -> bool {
+        match self.enabled {
+            pg_sys::TRIGGER_DISABLED => false,
+            pg_sys::TRIGGER_FIRES_ALWAYS => true,
+            enabled => (enabled == pg_sys::TRIGGER_FIRES_ON_REPLICA) == is_replica,
+        }
+    }
+
     /// Whether the rule's index is in a list of indexes.
     ///
     /// # Safety
@@ -48,11 +59,7 @@ pub(in crate::rows) unsafe fn rules(triggers: Option<&pg_sys::TriggerDesc>) -> V
 unsafe fn rule(trigger: *mut pg_sys::Trigger) -> Option<Rule> {
     // SAFETY: the caller's promise.
     let t = unsafe { &*trigger };
-    // What was switched off by ALTER TABLE was not checked on the origin either.
-    let enabled = t.tgenabled as u8;
-    if !t.tgisinternal
-        || [pg_sys::TRIGGER_DISABLED, pg_sys::TRIGGER_FIRES_ON_REPLICA].contains(&enabled)
-    {
+    if !t.tgisinternal {
         return None;
     }
     let parent = (Want::Parent, t.tgconstraint);
@@ -65,7 +72,16 @@ unsafe fn rule(trigger: *mut pg_sys::Trigger) -> Option<Rule> {
         pg_sys::F_UNIQUE_KEY_RECHECK => ((Want::Unique, t.tgconstrindid), [true, true, false]),
         _ => return None,
     };
-    Some(Rule { want, number, on_insert, on_update, on_delete, trigger, cast_key: OnceCell::new() })
+    Some(Rule {
+        want,
+        number,
+        on_insert,
+        on_update,
+        on_delete,
+        enabled: t.tgenabled as u8,
+        trigger,
+        cast_key: OnceCell::new(),
+    })
 }
 
 /// Whether a parent's rows have this trigger function for their deletion. Whatever else it does on

@@ -1,6 +1,7 @@
 //! From bytes to rows, in an apply worker.
 
-use std::collections::{HashMap, HashSet};
+use foldhash::HashMap;
+use std::collections::HashSet;
 
 use mtm_logrep::ddl::{Message, Rows};
 use mtm_logrep::large_objects;
@@ -95,7 +96,7 @@ impl Applier {
             parent
         };
         Self {
-            targets: HashMap::new(),
+            targets: HashMap::default(),
             described: Vec::new(),
             open: Vec::new(),
             only: None,

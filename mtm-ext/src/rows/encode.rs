@@ -2,7 +2,8 @@
 
 use crate::pg::{bgworker, session};
 use core::panic::AssertUnwindSafe;
-use std::collections::{HashMap, HashSet};
+use foldhash::HashMap;
+use std::collections::HashSet;
 
 use mtm_logrep::row::{RowWriter, Strength, TupleWriter};
 use pgrx::pg_sys::panic::CaughtError;
@@ -166,7 +167,7 @@ impl RowEncoder {
         };
         Self {
             is_local,
-            plans: HashMap::new(),
+            plans: HashMap::default(),
             settings: Settings::default(),
             parent,
             scratch,

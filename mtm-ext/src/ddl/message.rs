@@ -29,7 +29,7 @@ pub(crate) fn note_unchecked() {
     let role = unsafe { pg_sys::SessionReplicationRole };
     let off = role == pg_sys::SESSION_REPLICATION_ROLE_REPLICA as c_int;
     // Who applies works in that role and passes on what it was told.
-    if off && crate::pg::xact::is_ordinary_process() && !crate::rows::replica_mode::is_said() {
+    if off && crate::pg::xact::is_ordinary_process() && !crate::pg::session::says_replica_mode() {
         log(&Message::Unchecked.encode());
     }
 }

@@ -109,3 +109,8 @@ pub fn replicates() -> bool {
 pub fn writes(protocol: Protocol) -> bool {
     shmem::header().protocol.load(Ordering::Acquire) >= protocol.number()
 }
+
+/// Whether this process tells peers of each statement that writes in replica mode. A subscription writes without any.
+pub fn says_replica_mode() -> bool {
+    writes(Protocol::THIRD) && !xact::is_subscriber()
+}

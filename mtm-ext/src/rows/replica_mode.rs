@@ -11,7 +11,6 @@ use crate::transaction::statement_hooks;
 use crate::transaction::wal_records::LogRecord;
 use core::cell::RefCell;
 use core::ffi::c_int;
-use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 
 static mut PREVIOUS_START: pg_sys::ExecutorStart_hook_type = None;
@@ -49,11 +48,6 @@ pub(crate) fn part_rolled_back() {
     switches(|all| all.retain(|one| one.level < level()));
 }
 
-/// Whether this process says it for each statement. A subscription writes without any.
-pub(crate) fn is_said() -> bool {
-    session::writes(Protocol::THIRD) && !xact::is_subscriber()
-}
-
 fn level() -> i32 {
     // SAFETY: reads the state of this process' transaction.
     unsafe { pg_sys::GetCurrentTransactionNestLevel() }
@@ -82,7 +76,11 @@ fn may_be_checked(table: Oid) -> bool {
 fn switch(key: usize, mut written: impl Iterator<Item = Oid>) {
     // SAFETY: a variable of this process' transaction.
     let reads_only = unsafe { pg_sys::XactReadOnly };
-    if !reads_only && crate::ddl::replicates() && is_said() && written.any(may_be_checked) {
+    if !reads_only
+        && crate::ddl::replicates()
+        && session::says_replica_mode()
+        && written.any(may_be_checked)
+    {
         if !has_said() {
             SWITCHES.set(Some((statement_hooks::transaction(), Vec::new())));
         }

@@ -70,6 +70,11 @@ fn other_rows_are_checked(a: &Arena) -> Result<()> {
         format!(
             "{child}; ALTER TABLE rm_rest_part DISABLE TRIGGER ALL; UPDATE rm_rest SET id = id"
         ),
+        // So many rows are sent before they are rolled back.
+        format!(
+            "{OFF}; DO 'BEGIN INSERT INTO rm_rest SELECT least(g, 500000) FROM generate_series(2, 500001) g;
+             EXCEPTION WHEN OTHERS THEN END'; {ON}; {child}"
+        ),
         "INSERT INTO rm_rest VALUES (rm_loads())".to_owned(),
         format!("{OFF}; INSERT INTO rm_rest VALUES (rm_checks())"),
     ] {

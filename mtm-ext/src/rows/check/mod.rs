@@ -50,15 +50,28 @@ struct Group {
     referring: BTreeSet<Referring>,
 }
 
-/// The table, what is wanted by which foreign key or index, and where the table's rows were at first.
-type Key = (u32, Want, u32, u32);
+/// What tells a [`Group`] from others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    table: u32,
+    want: Want,
+    /// The foreign key or the index.
+    number: u32,
+    /// Where the table's rows were at first.
+    storage: u32,
+}
 
 /// # Safety
 /// The table is open.
 unsafe fn key(open: &Open, rule: &Rule) -> Key {
     // SAFETY: the caller's promise.
     let (relid, storage) = unsafe { ((*open.rel).rd_id, (*(*open.rel).rd_rel).relfilenode) };
-    (relid.to_u32(), rule.want, rule.number.to_u32(), storage.to_u32())
+    Key {
+        table: relid.into(),
+        want: rule.want,
+        number: rule.number.into(),
+        storage: storage.into(),
+    }
 }
 
 fn row_at(place: u64) -> pg_sys::ItemPointerData {
@@ -163,7 +176,7 @@ impl Pending {
             && self
                 .groups
                 .iter()
-                .any(|(key, group)| key.1 != Want::Unique && !group.rows.is_empty())
+                .any(|(key, group)| key.want != Want::Unique && !group.rows.is_empty())
     }
 
     /// These tables have got the origin's rows in place of theirs. Inside a transaction.
@@ -286,7 +299,7 @@ impl Pending {
         // SAFETY: the caller's promise.
         let key = unsafe { key(open, rule) };
         let group = self.groups.entry(key).or_insert_with(|| Group {
-            storage: key.3.into(),
+            storage: key.storage.into(),
             index: (rule.want == Want::Unique)
                 .then(|| (rule.number, catalog::storage(rule.number))),
             rows: Vec::new(),
@@ -327,7 +340,8 @@ impl Pending {
         // SAFETY: the caller's promise.
         unsafe {
             checking(|| {
-                groups.retain(|key, group| !self.check_group(*key, group, is_due(key.0.into())));
+                groups
+                    .retain(|key, group| !self.check_group(*key, group, is_due(key.table.into())));
             });
         }
         self.groups = groups;
@@ -338,7 +352,7 @@ impl Pending {
     /// # Safety
     /// Inside a transaction with an active snapshot.
     unsafe fn check_group(&mut self, key: Key, group: &mut Group, is_due: bool) -> bool {
-        let (relid, want, number) = (Oid::from(key.0), key.1, Oid::from(key.2));
+        let (relid, want, number) = (Oid::from(key.table), key.want, Oid::from(key.number));
         // SAFETY: the table is locked since its rows were changed; it may have been dropped.
         unsafe {
             let rel = pg_sys::try_table_open(relid, pg_sys::AccessShareLock as i32);

@@ -5,7 +5,7 @@ use super::by_query::Plans;
 use super::foreign_keys::{self, Constraint};
 use super::rules::{Want, rules};
 use crate::ddl::has_own_rows;
-use crate::pg::{catalog, compat, inheritance};
+use crate::pg::{catalog, inheritance};
 use crate::rows::error;
 use pgrx::pg_sys::{self, Oid};
 use std::collections::BTreeSet;
@@ -59,11 +59,11 @@ impl Referring {
         for number in enforced_keys(self.child.into()) {
             // SAFETY: the caller's promise.
             unsafe {
-                let is_meant = compat::foreign_key(number).is_some_and(|key| {
+                let is_meant = |Constraint { key, .. }: &Constraint| {
                     (key.child.to_u32(), key.parent.to_u32()) == (self.child, self.parent)
                         && (key.is_validated || !self.was_validated)
-                });
-                if is_meant && let Some(constraint) = foreign_keys::load(number) {
+                };
+                if let Some(constraint) = foreign_keys::load(number).filter(is_meant) {
                     foreign_keys::check_whole(&constraint, plans);
                 }
             }

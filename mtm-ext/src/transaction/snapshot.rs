@@ -7,7 +7,7 @@
 
 use super::{statement_hooks, values_lists};
 use crate::pg::parse::{look_up, written_relations};
-use crate::pg::{callbacks, next_hook, shmem, sqlrun};
+use crate::pg::{callbacks, catalog, next_hook, shmem, sqlrun};
 use crate::rows::keys;
 use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int};
@@ -446,7 +446,7 @@ unsafe fn shares_its_snapshot(desc: *const pg_sys::QueryDesc) -> bool {
             return true;
         }
         if !plan.resultRelations.is_null() {
-            return written_relations(plan).any(|table| calls_functions(table));
+            return written_relations(plan).any(calls_functions);
         }
         // All queries of a STABLE function have one snapshot; these neither write nor lock.
         let (text, clients) = ((*desc).sourceText, pg_sys::debug_query_string);
@@ -459,19 +459,12 @@ unsafe fn shares_its_snapshot(desc: *const pg_sys::QueryDesc) -> bool {
 }
 
 /// Whether a table has rules, checks or triggers, or partitions that may have some.
-unsafe fn calls_functions(table: pg_sys::Oid) -> bool {
-    // SAFETY: a look-up in a transaction; the row is read before it is given back.
-    unsafe {
-        let row = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, table.into());
-        if row.is_null() {
-            return false;
-        }
-        let class = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_class>();
-        let calls = class.relhasrules
+fn calls_functions(table: pg_sys::Oid) -> bool {
+    let calls = catalog::class(table, |class| {
+        class.relhasrules
             || class.relhastriggers
             || class.relchecks > 0
-            || class.relkind as u8 == pg_sys::RELKIND_PARTITIONED_TABLE;
-        pg_sys::ReleaseSysCache(row);
-        calls
-    }
+            || class.relkind as u8 == pg_sys::RELKIND_PARTITIONED_TABLE
+    });
+    calls == Some(true)
 }

@@ -5,7 +5,7 @@
 //! Changes of catalogs that no hook is told of, our streams pass over (`plugin::tried_rows`).
 
 use crate::pg::parse::written_relations;
-use crate::pg::{session, xact};
+use crate::pg::{catalog, session, xact};
 use crate::report;
 use core::cell::Cell;
 use pgrx::PgSqlErrorCode;
@@ -71,14 +71,6 @@ pub fn check() {
 
 /// Whether changes of a table, or of its children, can be in the log.
 fn may_be_logged(table: Oid) -> bool {
-    // SAFETY: a look-up in a transaction; the row is read before it is given back.
-    let has_children = || unsafe {
-        let row = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, table.into());
-        !row.is_null() && {
-            let has = (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_class>()).relhassubclass;
-            pg_sys::ReleaseSysCache(row);
-            has
-        }
-    };
-    xact::is_logged_table(table) || has_children()
+    xact::is_logged_table(table)
+        || catalog::class(table, |class| class.relhassubclass) == Some(true)
 }

@@ -100,9 +100,6 @@ extern "C-unwind" fn _PG_init() {
     rows::nobodys_name::init();
     rows::found_functions::init();
     rows::init();
-    rows::unidentified::init();
-    rows::custom_settings::init();
-    rows::replica_mode::init();
     hook::init();
     worker::init();
     pg::control_file::init();

@@ -1,12 +1,11 @@
 //! Logical messages.
 
-use crate::pg::{catalog, rights};
+use crate::pg::{catalog, rights, session, xact};
 use crate::report;
 use crate::transaction::wal_records::LogRecord;
 use mtm_logrep::ddl::Message;
 use mtm_logrep::relations::{self, Fate, Relation};
 use pgrx::{PgSqlErrorCode, pg_sys};
-use std::ffi::c_int;
 
 /// Writes a message into the log as part of the current (sub)transaction.
 pub(crate) fn emit(message: &Message) {
@@ -25,11 +24,8 @@ pub(crate) fn emit(message: &Message) {
 
 /// Tells the peers if this session has switched off the checks that they would make, too, and cannot say for which rows.
 pub(crate) fn note_unchecked() {
-    // SAFETY: a setting of this session.
-    let role = unsafe { pg_sys::SessionReplicationRole };
-    let off = role == pg_sys::SESSION_REPLICATION_ROLE_REPLICA as c_int;
     // Who applies works in that role and passes on what it was told.
-    if off && crate::pg::xact::is_ordinary_process() && !crate::pg::session::says_replica_mode() {
+    if session::is_replica() && xact::is_ordinary_process() && !session::says_replica_mode() {
         log(&Message::Unchecked.encode());
     }
 }

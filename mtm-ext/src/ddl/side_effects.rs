@@ -138,15 +138,7 @@ fn is_so(table: pg_sys::Oid, holds: impl Fn(&pg_sys::RelationData) -> bool) -> b
 
 /// Whether triggers and rules do something else than for a client: others fire, or what they write is left out.
 fn is_unlike_a_session() -> bool {
-    is_replica() || !watched::refuses()
-}
-
-/// What `session_replication_role` says.
-pub(crate) fn is_replica() -> bool {
-    // SAFETY: a setting of this process.
-    unsafe {
-        pg_sys::SessionReplicationRole == pg_sys::SESSION_REPLICATION_ROLE_REPLICA.cast_signed()
-    }
+    crate::pg::session::is_replica() || !watched::refuses()
 }
 
 /// The same for a statement without a plan, if a function gives it and not the server itself.

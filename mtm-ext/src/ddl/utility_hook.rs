@@ -61,7 +61,7 @@ unsafe fn without_events(
     context: pg_sys::ProcessUtilityContext::Type,
 ) -> pg_sys::ProcessUtilityContext::Type {
     // SAFETY: a utility statement.
-    let (tag, fires_none) = (unsafe { tag((*pstmt).utilityStmt) }, side_effects::is_replica());
+    let (tag, fires_none) = (unsafe { tag((*pstmt).utilityStmt) }, of_nodes::is_replica());
     // These may only be statements by themselves.
     let alone = matches!(
         tag,

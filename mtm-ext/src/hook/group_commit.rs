@@ -43,7 +43,7 @@ pub(super) fn is_possible() -> bool {
         && xact::committed_children().is_empty()
         && !commit_record::has_origin()
         // Peers would check the keys of none of the group.
-        && !crate::ddl::is_replica()
+        && !crate::pg::session::is_replica()
         && !crate::rows::replica_mode::has_said()
         && !foreign_data::is_used()
         && !crate::rows::custom_settings::has_said()

@@ -6,6 +6,7 @@ use core::cell::Cell;
 use core::sync::atomic::Ordering;
 use mtm_node::protocol::Protocol;
 use pgrx::PgSqlErrorCode;
+use pgrx::pg_sys;
 
 /// Application name of sessions that are not supervised.
 pub const ADMIN: &str = "mtm_admin";
@@ -80,7 +81,7 @@ pub fn leave_last_connections() {
 /// Whether this session was opened for replication.
 pub fn is_walsender() -> bool {
     // SAFETY: a variable of this process.
-    unsafe { pgrx::pg_sys::am_walsender }
+    unsafe { pg_sys::am_walsender }
 }
 
 /// Whether this session, whose `application_name` is given, is another node's.
@@ -108,6 +109,14 @@ pub fn replicates() -> bool {
 /// Whether all nodes know this protocol, so that what is new in it may be written.
 pub fn writes(protocol: Protocol) -> bool {
     shmem::header().protocol.load(Ordering::Acquire) >= protocol.number()
+}
+
+/// What `session_replication_role` says.
+pub fn is_replica() -> bool {
+    // SAFETY: a setting of this process.
+    unsafe {
+        pg_sys::SessionReplicationRole == pg_sys::SESSION_REPLICATION_ROLE_REPLICA.cast_signed()
+    }
 }
 
 /// Whether this process tells peers of each statement that writes in replica mode. A subscription writes without any.

@@ -2,11 +2,10 @@
 //! time, not when the table is made, which often gets its key a moment later.
 
 use super::own_tables::OWN_TABLES;
-use crate::pg::{catalog, compat, next_hook, sqlrun, xact};
+use crate::pg::{catalog, compat, sqlrun, xact};
 use crate::{ddl, guc};
 use std::cell::RefCell;
 use std::collections::HashSet;
-use std::ffi::c_int;
 
 use pgrx::pg_sys;
 
@@ -21,33 +20,11 @@ thread_local! {
     static SEEN: RefCell<HashSet<u32>> = RefCell::new(HashSet::new());
 }
 
-static mut PREVIOUS: pg_sys::ExecutorStart_hook_type = None;
-
-/// Installs the hook. Only in `_PG_init` under `shared_preload_libraries`.
-pub fn init() {
-    // SAFETY: at library load nothing runs beside us.
-    unsafe {
-        PREVIOUS = pg_sys::ExecutorStart_hook;
-        pg_sys::ExecutorStart_hook = Some(start);
-    }
-}
-
-/// A plain frame: errors pass through it as they are.
-unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
-    // SAFETY: the server's arguments.
-    unsafe {
-        let plan = (*desc).plannedstmt;
-        let changes = (*plan).commandType != pg_sys::CmdType::CMD_SELECT || (*plan).hasModifyingCTE;
-        if changes && flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as c_int == 0 {
-            look(plan);
-        }
-        next_hook::start(PREVIOUS, desc, flags);
-    }
-}
-
 /// Looks at the tables whose rows a query changes.
-#[pgrx::pg_guard]
-unsafe extern "C-unwind" fn look(plan: *const pg_sys::PlannedStmt) {
+///
+/// # Safety
+/// They are locked.
+pub(super) unsafe fn look(plan: *const pg_sys::PlannedStmt) {
     if !guc::WARN_MISSING_PRIMARY_KEY.get() || !ddl::replicates() {
         return;
     }

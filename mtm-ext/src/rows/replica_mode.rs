@@ -2,20 +2,12 @@
 //!
 //! A statement that writes in another mode than what is around it says so before its rows, and takes it back after them
 //! ([`mtm_logrep::replica_mode`]). If it fails, the message vanishes with its subtransaction.
-//!
-//! The hooks are plain frames: errors pass through them as they are.
 
-use crate::pg::parse::{look_up, tag, written_relations};
-use crate::pg::{catalog, next_hook, session, xact};
+use crate::pg::{catalog, session, xact};
 use crate::transaction::statement_hooks;
 use crate::transaction::wal_records::LogRecord;
 use core::cell::RefCell;
-use core::ffi::c_int;
-use pgrx::pg_sys::{self, NodeTag, Oid};
-
-static mut PREVIOUS_START: pg_sys::ExecutorStart_hook_type = None;
-static mut PREVIOUS_END: pg_sys::ExecutorEnd_hook_type = None;
-static mut PREVIOUS_UTILITY: pg_sys::ProcessUtility_hook_type = None;
+use pgrx::pg_sys::{self, Oid};
 
 /// A running statement that has switched the mode.
 struct Switch {
@@ -45,21 +37,12 @@ pub(crate) fn has_said() -> bool {
 
 /// The current subtransaction is rolled back, with its messages and statements.
 pub(crate) fn part_rolled_back() {
-    switches(|all| all.retain(|one| one.level < level()));
-}
-
-fn level() -> i32 {
-    // SAFETY: reads the state of this process' transaction.
-    unsafe { pg_sys::GetCurrentTransactionNestLevel() }
+    switches(|all| all.retain(|one| one.level < xact::nest_level()));
 }
 
 /// What peers take the next row for.
 fn said_mode() -> bool {
     switches(|all| all.len() % 2 == 1) == Some(true)
-}
-
-fn has_changed() -> bool {
-    crate::ddl::is_replica() != said_mode()
 }
 
 /// Whether peers may check rows that are written to this table.
@@ -73,23 +56,26 @@ fn may_be_checked(table: Oid) -> bool {
     catalog::class(table, has_keys) == Some(true)
 }
 
-fn switch(key: usize, mut written: impl Iterator<Item = Oid>) {
+/// A statement begins that writes to these tables.
+pub(super) fn begin<I: Iterator<Item = Oid>>(key: usize, written: impl FnOnce() -> I) {
     // SAFETY: a variable of this process' transaction.
     let reads_only = unsafe { pg_sys::XactReadOnly };
-    if !reads_only
+    if session::is_replica() != said_mode()
+        && !reads_only
         && crate::ddl::replicates()
         && session::says_replica_mode()
-        && written.any(may_be_checked)
+        && written().any(may_be_checked)
     {
         if !has_said() {
             SWITCHES.set(Some((statement_hooks::transaction(), Vec::new())));
         }
-        switches(|all| all.push(Switch { key, level: level() }));
+        switches(|all| all.push(Switch { key, level: xact::nest_level() }));
         say();
     }
 }
 
-fn switch_back(key: usize) {
+/// After any statement, from a plain frame.
+pub(super) fn end(key: usize) {
     if switches(|all| all.pop_if(|last| last.key == key)).flatten().is_some() {
         say();
     }
@@ -98,69 +84,4 @@ fn switch_back(key: usize) {
 #[pgrx::pg_guard]
 extern "C-unwind" fn say() {
     LogRecord::Ddl(&mtm_logrep::replica_mode::encode(said_mode())).write();
-}
-
-/// Installs the hooks. Only in `_PG_init` under `shared_preload_libraries`.
-pub(crate) fn init() {
-    // SAFETY: at library load nothing runs beside us.
-    unsafe {
-        PREVIOUS_START = pg_sys::ExecutorStart_hook;
-        pg_sys::ExecutorStart_hook = Some(start);
-        PREVIOUS_END = pg_sys::ExecutorEnd_hook;
-        pg_sys::ExecutorEnd_hook = Some(end);
-        PREVIOUS_UTILITY = pg_sys::ProcessUtility_hook;
-        pg_sys::ProcessUtility_hook = Some(utility);
-    }
-}
-
-unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
-    // SAFETY: the server's arguments.
-    unsafe {
-        next_hook::start(PREVIOUS_START, desc, flags);
-        let writes = !(*(*desc).plannedstmt).resultRelations.is_null()
-            && flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY.cast_signed() == 0;
-        if writes && has_changed() {
-            query_begins(desc);
-        }
-    }
-}
-
-unsafe extern "C-unwind" fn end(desc: *mut pg_sys::QueryDesc) {
-    // SAFETY: the server's argument.
-    unsafe { next_hook::end(PREVIOUS_END, desc) };
-    switch_back(desc.addr());
-}
-
-next_hook::utility_hook!(utility, run_utility);
-
-unsafe fn run_utility(call: next_hook::Utility) {
-    // SAFETY: the server's arguments; the node is read as what its tag says. This frame has nothing to drop.
-    unsafe {
-        let stmt = (*call.pstmt).utilityStmt.cast::<pg_sys::CopyStmt>();
-        let may_switch = tag(stmt) == NodeTag::T_CopyStmt && (*stmt).is_from && has_changed();
-        if may_switch {
-            copy_begins(stmt);
-        }
-        next_hook::utility(PREVIOUS_UTILITY, call);
-        if may_switch {
-            switch_back(stmt.addr());
-        }
-    }
-}
-
-#[pgrx::pg_guard]
-unsafe extern "C-unwind" fn query_begins(desc: *const pg_sys::QueryDesc) {
-    // SAFETY: a query that has been started.
-    switch(desc.addr(), unsafe { written_relations((*desc).plannedstmt) });
-}
-
-#[pgrx::pg_guard]
-unsafe extern "C-unwind" fn copy_begins(stmt: *const pg_sys::CopyStmt) {
-    // SAFETY: COPY FROM names a table, which the server locks in a moment; a lock comes with the news of what others
-    // have changed.
-    let table = || unsafe {
-        pg_sys::AcceptInvalidationMessages();
-        look_up((*stmt).relation)
-    };
-    switch(stmt.addr(), core::iter::once_with(table));
 }

@@ -4,42 +4,21 @@
 //! and no node that is away could get past it.
 
 use crate::pg::parse::{elements, tag};
-use crate::pg::{next_hook, shmem, sqlrun, xact};
+use crate::pg::{shmem, sqlrun, xact};
 use crate::transaction::commit_record;
 use crate::{ddl, report};
 use core::cell::RefCell;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys;
 
-static mut PREVIOUS: pg_sys::ExecutorEnd_hook_type = None;
-
 thread_local! {
     /// The first (sub)transaction that has done so, and the table. No later one outlasts its rollback.
     static FIRST: RefCell<Option<(pg_sys::TransactionId, String)>> = const { RefCell::new(None) };
 }
 
-/// Installs the hook. Only in `_PG_init` under `shared_preload_libraries`.
-pub fn init() {
-    // SAFETY: at library load nothing runs beside us.
-    unsafe {
-        PREVIOUS = pg_sys::ExecutorEnd_hook;
-        pg_sys::ExecutorEnd_hook = Some(end);
-    }
-}
-
-/// A plain frame: errors pass through it as they are.
-unsafe extern "C-unwind" fn end(desc: *mut pg_sys::QueryDesc) {
-    // SAFETY: the server's argument.
-    unsafe {
-        if !(*(*desc).plannedstmt).resultRelations.is_null() {
-            note_query(desc);
-        }
-        next_hook::end(PREVIOUS, desc);
-    }
-}
-
+/// Before a query that writes is ended.
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn note_query(desc: *mut pg_sys::QueryDesc) {
+pub(super) unsafe extern "C-unwind" fn note_query(desc: *mut pg_sys::QueryDesc) {
     // SAFETY: the query has not ended, so the tables in these lists are open. The plan of an INSERT is of this kind.
     unsafe {
         let (estate, plan) = (&*(*desc).estate, &*(*desc).plannedstmt);

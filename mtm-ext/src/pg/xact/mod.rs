@@ -52,6 +52,12 @@ pub fn in_sound_block() -> bool {
     unsafe { pg_sys::IsTransactionBlock() && !pg_sys::IsAbortedTransactionBlockState() }
 }
 
+/// How deep the running subtransaction is; 1 for the transaction itself.
+pub fn nest_level() -> i32 {
+    // SAFETY: reads the state of this process' transaction.
+    unsafe { pg_sys::GetCurrentTransactionNestLevel() }
+}
+
 /// From here on no interrupt is handled, until [`resume_interrupts`].
 pub fn hold_interrupts() {
     // SAFETY: a counter of this process. An ERROR resets it.

@@ -3,10 +3,10 @@
 //! Where an index calls a function of a user, the origin says them before the rows of each statement
 //! ([`mtm_logrep::settings`]). The message stands in the log with the rows, and vanishes with its subtransaction.
 
-mod hooks;
 pub(super) mod on_peer;
 mod said;
+pub(super) mod statements;
 mod tables;
 
-pub(crate) use hooks::{function_prepared, init};
 pub(crate) use said::{after_rewrite, before_rewrite, has_said, part_rolled_back};
+pub(crate) use statements::function_prepared;

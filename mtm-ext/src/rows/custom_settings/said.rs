@@ -3,7 +3,7 @@
 use super::tables;
 use crate::pg::parse::bytes;
 use crate::pg::rights::User;
-use crate::pg::{compat, placeholders, session};
+use crate::pg::{compat, placeholders, session, xact};
 use crate::transaction::statement_hooks;
 use crate::transaction::wal_records::LogRecord;
 use core::cell::RefCell;
@@ -114,7 +114,8 @@ pub(super) fn begin(key: usize, writes: bool) {
         }
     });
     let (role, settings) = (User::current().role(), writes_at.map(current).unwrap_or_default());
-    let running = Running { key, level: level(), writes_at, settings, is_behind: false, role };
+    let running =
+        Running { key, level: xact::nest_level(), writes_at, settings, is_behind: false, role };
     said(|said| said.running.push(running));
     if writes {
         say_for_writer(false);
@@ -155,7 +156,7 @@ fn say_for_writer(have_changed: bool) {
 
 /// The current subtransaction is rolled back, with its messages and statements.
 pub(crate) fn part_rolled_back() {
-    let level = level();
+    let level = xact::nest_level();
     SAID.with_borrow_mut(|said| {
         said.running.retain(|one| one.level < level);
         // The server takes its settings back only after this.
@@ -166,11 +167,6 @@ pub(crate) fn part_rolled_back() {
             said.last = None;
         }
     });
-}
-
-fn level() -> i32 {
-    // SAFETY: reads the state of this process' transaction.
-    unsafe { pg_sys::GetCurrentTransactionNestLevel() }
 }
 
 /// Those of a statement at this nest level.

@@ -218,6 +218,9 @@ unsafe fn try_delete(open: &Open, moves: bool, wait: bool, pending: &mut Pending
         if matches!(attempt, Attempt::Done) {
             refreshed::end((*rel).rd_id);
             pending.deleted(open);
+            if moves {
+                pending.moved(open);
+            }
         }
         attempt
     }

@@ -11,6 +11,7 @@ use anyhow::Result;
 checks!("replica_mode":
     orphans_of_a_part_of_a_transaction,
     other_rows_are_checked,
+    a_check_follows_its_row_to_another_partition,
     orphans_of_a_definers_function,
     triggers_of_one_side_are_disabled,
 );
@@ -81,6 +82,27 @@ fn other_rows_are_checked(a: &Arena) -> Result<()> {
         fails(&a.on(1)?, &sql, "40001")?;
     }
     a.run(1, "DROP TABLE rm_rest, rm_rest_up").map(drop)
+}
+
+fn a_check_follows_its_row_to_another_partition(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE TABLE rm_moved_up(id int PRIMARY KEY); INSERT INTO rm_moved_up VALUES (2);
+         CREATE TABLE rm_moved(id int PRIMARY KEY, up int REFERENCES rm_moved_up) PARTITION BY LIST (id);
+         CREATE TABLE rm_moved_from PARTITION OF rm_moved FOR VALUES IN (1);
+         CREATE TABLE rm_moved_to PARTITION OF rm_moved DEFAULT",
+    )?;
+    admin(a, 1)?.run("INSERT INTO rm_moved_up VALUES (1)")?;
+    let moves = "UPDATE rm_moved SET id = 3 - id";
+    for sql in [moves, &format!("{moves}; {moves}")] {
+        fails(&a.on(1)?, &format!("INSERT INTO rm_moved VALUES (1, 1); {OFF}; {sql}"), "40001")?;
+    }
+    a.run(1, &format!("INSERT INTO rm_moved VALUES (1, 2); {OFF}; {moves}, up = 7"))?;
+    a.expect("SELECT * FROM rm_moved", "2,7")?;
+    a.run(1, "DROP TABLE rm_moved, rm_moved_up").map(drop)
 }
 
 fn orphans_of_a_definers_function(a: &Arena) -> Result<()> {

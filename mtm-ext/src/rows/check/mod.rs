@@ -140,6 +140,8 @@ pub(super) struct Pending {
     groups: BTreeMap<Key, Group>,
     /// Tables whose orphans a schema change has taken out of sight: all their rows are checked.
     suspects: BTreeSet<Referring>,
+    /// The next new row comes from another partition, perhaps unchecked, and still needs its parents in these tables.
+    moving: Vec<Oid>,
     plans: Plans,
     /// Foreign keys as they were found, with the invalidations seen then.
     constraints: HashMap<u32, Constraint>,
@@ -154,6 +156,7 @@ impl Pending {
     pub(super) fn begin(&mut self) {
         self.groups.clear();
         self.suspects.clear();
+        self.moving.clear();
         self.unchecked = false;
         self.is_replica = false;
     }
@@ -196,10 +199,13 @@ impl Pending {
         new: *mut pg_sys::TupleTableSlot,
         recheck: *mut pg_sys::List,
     ) {
+        let moving = core::mem::take(&mut self.moving);
         for rule in open.rules.iter().filter(|rule| rule.on_insert) {
             // SAFETY: the caller's promise.
             unsafe {
-                if rule.want != Want::Unique || rule.is_in(recheck) {
+                if rule.want == Want::Parent && moving.contains(&(*rule.trigger).tgconstrrelid) {
+                    self.group(open, rule).rows.push((*new).tts_tid);
+                } else if rule.want != Want::Unique || rule.is_in(recheck) {
                     self.add(open, rule, (*new).tts_tid);
                 }
             }
@@ -274,6 +280,26 @@ impl Pending {
         }
     }
 
+    /// As [`Self::follow_row`], for the row in `open.local` that has left its partition.
+    ///
+    /// # Safety
+    /// As [`Self::updated`].
+    pub(super) unsafe fn moved(&mut self, open: &Open) {
+        for rule in open.rules.iter().filter(|rule| rule.want == Want::Parent) {
+            // SAFETY: the caller's promise.
+            unsafe {
+                let old = item_pointer_to_u64((*open.local).tts_tid);
+                if self
+                    .groups
+                    .get_mut(&key(open, rule))
+                    .is_some_and(|group| group.doubtful.remove(&old))
+                {
+                    self.moving.push((*rule.trigger).tgconstrrelid);
+                }
+            }
+        }
+    }
+
     /// The row in `open.local` has been removed.
     ///
     /// # Safety
@@ -293,20 +319,25 @@ impl Pending {
     /// # Safety
     /// The table is open.
     unsafe fn add(&mut self, open: &Open, rule: &Rule, row: pg_sys::ItemPointerData) {
-        if self.unchecked || !rule.fires(self.is_replica) {
-            return;
+        if !self.unchecked && rule.fires(self.is_replica) {
+            // SAFETY: the caller's promise.
+            unsafe { self.group(open, rule) }.rows.push(row);
         }
+    }
+
+    /// # Safety
+    /// The table is open.
+    unsafe fn group(&mut self, open: &Open, rule: &Rule) -> &mut Group {
         // SAFETY: the caller's promise.
         let key = unsafe { key(open, rule) };
-        let group = self.groups.entry(key).or_insert_with(|| Group {
+        self.groups.entry(key).or_insert_with(|| Group {
             storage: key.storage.into(),
             index: (rule.want == Want::Unique)
                 .then(|| (rule.number, catalog::storage(rule.number))),
             rows: Vec::new(),
             doubtful: BTreeSet::new(),
             referring: BTreeSet::new(),
-        });
-        group.rows.push(row);
+        })
     }
 
     /// Tries the checks early. Those of tables that are about to be emptied are due.

@@ -427,7 +427,11 @@ fn constraints_not_enforced(a: &Arena) -> Result<()> {
     )?;
     let error = a.on(2)?.refused("INSERT INTO n_free VALUES (2, 1, 7)")?;
     ensure!(error.state == "23503", "{error}");
-    Ok(())
+    let alter = "ALTER TABLE n_free ALTER CONSTRAINT n_free_parent_fkey";
+    a.run(1, &format!("{alter} DEFERRABLE INITIALLY DEFERRED"))?;
+    a.run(1, "INSERT INTO n_free_parent VALUES (7); INSERT INTO n_free VALUES (2, 1, 7)")?;
+    a.run(2, &format!("DELETE FROM n_free_parent; {alter} NOT ENFORCED"))?;
+    a.expect("SELECT count(*) FROM n_free_parent", "0")
 }
 
 /// The older cluster's dump goes into a new cluster.

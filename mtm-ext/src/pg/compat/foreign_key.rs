@@ -17,6 +17,7 @@ pub struct ForeignKeyRow {
     pub period: bool,
     /// Otherwise it is NOT VALID: rows from before it need no parent.
     pub is_validated: bool,
+    pub is_enforced: bool,
     pub child_columns: Vec<i16>,
     pub parent_columns: Vec<i16>,
     /// Operators parent = child, and parent = parent.
@@ -53,7 +54,7 @@ mod constraint {
 /// Inside a transaction.
 pub unsafe fn foreign_key(constraint: pg_sys::Oid) -> Option<ForeignKeyRow> {
     use super::server::{
-        CONFRELID, CONINDID, CONNAME, CONPARENTID, CONPERIOD, CONRELID, CONVALIDATED,
+        CONENFORCED, CONFRELID, CONINDID, CONNAME, CONPARENTID, CONPERIOD, CONRELID, CONVALIDATED,
     };
     const MAX: usize = pg_sys::INDEX_MAX_KEYS as usize;
     // SAFETY: a catalog row, held until it is released; its columns have these numbers.
@@ -95,6 +96,7 @@ pub unsafe fn foreign_key(constraint: pg_sys::Oid) -> Option<ForeignKeyRow> {
             of: oid(CONPARENTID),
             // There are none before version 18.
             period: CONPERIOD != 0 && attribute(CONPERIOD).value() != 0,
+            is_enforced: CONENFORCED == 0 || attribute(CONENFORCED).value() != 0,
             is_validated: attribute(CONVALIDATED).value() != 0,
             child_columns: conkey[..count].to_vec(),
             parent_columns: confkey[..count].to_vec(),

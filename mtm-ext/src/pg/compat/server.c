@@ -93,6 +93,11 @@ main(void)
 	SHOW("CONPARENTID", "i16", Anum_pg_constraint_conparentid);
 	SHOW("CONFRELID", "i16", Anum_pg_constraint_confrelid);
 	SHOW("CONVALIDATED", "i16", Anum_pg_constraint_convalidated);
+#ifdef Anum_pg_constraint_conenforced
+	SHOW("CONENFORCED", "i16", Anum_pg_constraint_conenforced);
+#else
+	SHOW("CONENFORCED", "i16", 0);
+#endif
 #ifdef Anum_pg_constraint_conperiod
 	SHOW("CONPERIOD", "i16", Anum_pg_constraint_conperiod);
 #else

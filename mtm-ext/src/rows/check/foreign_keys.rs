@@ -30,14 +30,14 @@ pub(super) struct Constraint {
     children: Question,
 }
 
-/// Reads a foreign key; None if it is gone.
+/// Reads a foreign key; None if it is gone, or not enforced.
 ///
 /// # Safety
 /// Inside a transaction; the tables are locked.
 pub(super) unsafe fn load(constraint: Oid) -> Option<Constraint> {
     // SAFETY: catalog lookups.
     unsafe {
-        let key = compat::foreign_key(constraint)?;
+        let key = compat::foreign_key(constraint).filter(|key| key.is_enforced)?;
         let mut stamp = Stamp::begin(key.child);
         stamp.depends_on(key.parent);
         // The question names operators, types and collations.

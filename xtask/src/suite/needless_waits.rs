@@ -20,6 +20,7 @@ checks!("needless_waits":
     an_upsert_that_changes_nothing_only_locks,
     who_only_locks_rows_commits_beside_a_new_index,
     who_waits_to_change_a_key_has_no_weaker_lock,
+    keys_that_the_server_hashes_alike,
 );
 
 /// A session on node 1 that may not wait, and one in a transaction on node 2.
@@ -139,4 +140,25 @@ fn who_waits_to_change_a_key_has_no_weaker_lock(a: &Arena) -> Result<()> {
         Ok(refers.run("UPDATE nw_rekeyed SET v = 2 WHERE id = 1; COMMIT").map(drop)?)
     })??;
     a.expect("SELECT v FROM nw_rekeyed WHERE id = 20", "2")
+}
+
+fn keys_that_the_server_hashes_alike(a: &Arena) -> Result<()> {
+    for (kind, mine, other) in [
+        ("bigint", "(1::bigint << 32) + 2", "(2::bigint << 32) + 1"),
+        ("numeric", "5", "-5"),
+        ("timestamptz", "'infinity'", "'2000-01-01 00:35:47.483648+00'"),
+    ] {
+        a.run(
+            1,
+            &format!("DROP TABLE IF EXISTS nw_alike; CREATE TABLE nw_alike(id {kind} PRIMARY KEY)"),
+        )?;
+        for sql in ["INSERT INTO nw_alike VALUES", "DELETE FROM nw_alike WHERE id ="] {
+            let (one, two) = sessions(a)?;
+            two.run(&format!("{sql} ({other})"))?;
+            one.run(&format!("{sql} ({mine})"))?;
+            fails(&one, &format!("{sql} ({other})"), "55P03")?;
+            two.run("COMMIT")?;
+        }
+    }
+    Ok(())
 }

@@ -11,17 +11,28 @@ use core::cell::RefCell;
 use core::ffi::{CStr, c_int};
 use core::sync::atomic::Ordering;
 use mtm_node::lock_manager::{Row, Span};
-use pgrx::IntoDatum;
+use pgrx::datum::numeric::Sign;
 use pgrx::pg_sys::{self, Oid};
+use pgrx::{AnyNumeric, FromDatum, IntoDatum};
 use std::collections::BTreeMap;
 
 /// How a column's values are hashed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Hashed {
     /// By this function, under this collation.
-    Function(*mut pg_sys::FmgrInfo, Oid),
+    Function(*mut pg_sys::FmgrInfo, Oid, Lost),
     /// By their bytes, since their type has no function. Equal values with other bytes meet at the votes.
     Bytes { length: i16, by_value: bool },
+}
+
+/// What the server's hash function does not tell apart, and gets as its seed. Otherwise keys such as
+/// `tenant << 32 | number` would wait for each other.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Lost {
+    Nothing,
+    /// 64 bits are folded into 32.
+    UpperHalf,
+    Sign,
 }
 
 /// The names of an entry of an index. Only a multirange has several.
@@ -46,8 +57,15 @@ pub(super) unsafe fn add_value(before: u64, how: Hashed, value: Option<pg_sys::D
     // SAFETY: the caller's promise; the function is that of an entry of the type cache.
     let hash = value.map_or(0, |value| unsafe {
         match how {
-            Hashed::Function(function, collation) => {
-                pg_sys::FunctionCall2Coll(function, collation, value, 0u64.into()).value() as u64
+            Hashed::Function(function, collation, lost) => {
+                let seed = match lost {
+                    Lost::Nothing => 0,
+                    Lost::UpperHalf => value.value() as u64 >> 32,
+                    Lost::Sign => AnyNumeric::from_datum(value, false)
+                        .is_some_and(|number| matches!(number.sign(), Sign::Negative))
+                        .into(),
+                };
+                pg_sys::FunctionCall2Coll(function, collation, value, seed.into()).value() as u64
             }
             // What lies beyond its length is not a part of it.
             Hashed::Bytes { length, by_value: true } => {
@@ -113,17 +131,27 @@ pub fn hash_name(schema: &[u8], name: &[u8]) -> u64 {
 /// # Safety
 /// The type exists.
 pub(super) unsafe fn hashed(of: Oid, collation: Oid) -> Option<Hashed> {
-    let flags = pg_sys::TYPECACHE_HASH_EXTENDED_PROC_FINFO as c_int;
+    let flags =
+        (pg_sys::TYPECACHE_HASH_EXTENDED_PROC_FINFO | pg_sys::TYPECACHE_DOMAIN_BASE_INFO) as c_int;
     // SAFETY: the caller's promise. Entries of the type cache live as long as the process.
     unsafe {
         let known = pg_sys::lookup_type_cache(of, flags).as_mut()?;
         let function = &raw mut known.hash_extended_proc_finfo;
+        let base =
+            if known.domainBaseType == pg_sys::InvalidOid { of } else { known.domainBaseType };
         // An enum's hash is that of its values' OIDs, which are the same on all nodes (specs/adr/0301).
         if (*function).fn_oid != pg_sys::InvalidOid {
-            return Some(Hashed::Function(function, collation));
+            let lost = match base {
+                pg_sys::INT8OID
+                | pg_sys::TIMEOID
+                | pg_sys::TIMESTAMPOID
+                | pg_sys::TIMESTAMPTZOID => Lost::UpperHalf,
+                pg_sys::NUMERICOID => Lost::Sign,
+                _ => Lost::Nothing,
+            };
+            return Some(Hashed::Function(function, collation, lost));
         }
         // Arrays, rows and ranges have the numbers of types in them, which differ between nodes.
-        let base = pg_sys::getBaseType(of);
         let is_plain = pg_sys::get_typtype(base) as u8 == pg_sys::TYPTYPE_BASE
             && pg_sys::get_element_type(base) == pg_sys::InvalidOid;
         is_plain.then_some(Hashed::Bytes { length: known.typlen, by_value: known.typbyval })

@@ -123,11 +123,16 @@ impl Wanted {
     }
 
     /// Whether another request need not wait for this one, since it goes with the locks that this one waits for.
-    /// Or since it may be the one that this one waits for, with another span. Locks of tables stand in line.
+    /// Or since it may be the one that this one waits for, with another span, or through who seems to have the row and
+    /// waits for it in his server. Locks of tables stand in line.
     fn is_passed_by(&self, other: &Request) -> bool {
         self.request.comes_before(other)
             && !other.row.is_whole()
-            && self.behind.is_some_and(|held| other.has_spans || !held.excludes(other.strength))
+            && self.behind.is_some_and(|held| {
+                other.has_spans
+                    || !held.excludes(other.strength)
+                    || other.has.is_some_and(|has| has.excludes(held))
+            })
     }
 }
 

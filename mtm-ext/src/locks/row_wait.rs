@@ -28,6 +28,7 @@ use core::ffi::{CStr, c_void};
 use mtm_node::lock_manager::{Purpose, Row, Strength};
 use pgrx::pg_sys::{self, CmdType, LockTupleMode, LockWaitPolicy, NodeTag, Oid};
 use row_names::hidden;
+use smallvec::SmallVec;
 use versions::Reader;
 
 type Execute = unsafe extern "C-unwind" fn(*mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot;
@@ -40,6 +41,19 @@ enum Taker {
     Locks(*mut pg_sys::LockRowsState),
     /// A MERGE, which decides later whether it changes them.
     Merges,
+}
+
+/// A row of a table that is asked for, and handed to the server.
+#[derive(Clone, Copy, Debug)]
+struct Offered {
+    relation: pg_sys::Relation,
+    place: pg_sys::ItemPointerData,
+    /// The server locks it at least so, if at all.
+    strength: Strength,
+    /// How many were locked before it.
+    had: u32,
+    /// How many the statement had counted.
+    counted: u64,
 }
 
 #[derive(Debug)]
@@ -61,8 +75,8 @@ struct Watched {
     changing: *mut pg_sys::ResultRelInfo,
     /// How many new rows had no value to ask for.
     unasked: u32,
-    /// While the server may yet skip the last row: how many were locked before it.
-    before_skippable: Option<u32>,
+    /// What was asked for the last row, while the server may yet pass it by.
+    offered: SmallVec<[Offered; 2]>,
     /// Nobody is asked for further rows.
     enough: bool,
     /// Nor for further unique values.
@@ -164,7 +178,7 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
                 inserting: new_rows::Source::Insert,
                 changing: core::ptr::null_mut(),
                 unasked: 0,
-                before_skippable: None,
+                offered: SmallVec::new(),
                 enough: false,
                 enough_values: false,
                 query: None,
@@ -203,20 +217,42 @@ fn with_watched<R>(
     WATCHED.with_borrow_mut(|all| all.iter_mut().rev().find(|w| w.plan == plan).map(body))
 }
 
-/// Frees the last row if it was skipped, as for a lock of this node. Returns the server's function for the next one.
+/// Frees what the server has not locked of the last row: it was skipped or deleted. One that has only failed the second look
+/// at the condition stays locked. Returns the server's function for the next one.
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn advance(plan: *mut pg_sys::PlanState) -> Execute {
-    let known = with_watched(plan, |watched| (watched.next, watched.before_skippable.take()));
-    let (next, before) = known.expect("a plan is watched as long as it is there");
-    if let Some(had) = before {
-        (callbacks().free_rows)(had);
+    let known = with_watched(plan, |watched| (watched.next, core::mem::take(&mut watched.offered)));
+    let (next, offered) = known.expect("a plan is watched as long as it is there");
+    // SAFETY: the plan runs, and has read these rows.
+    let is_passed = |row: &&Offered| unsafe {
+        row.counted == (*(*plan).state).es_processed
+            && !with_reader(plan, row.relation, |reader| reader.is_mine(row.place, row.strength))
+    };
+    if let Some(first) = offered.iter().find(is_passed) {
+        (callbacks().free_rows)(first.had);
     }
     next
 }
 
+/// The row at this place is about to be asked for.
+///
+/// # Safety
+/// As [`row_at`].
+unsafe fn offer(
+    plan: *mut pg_sys::PlanState,
+    relation: pg_sys::Relation,
+    place: pg_sys::Datum,
+    strength: Strength,
+) {
+    // SAFETY: the caller's promise.
+    let (place, counted) = unsafe { (*place.cast_mut_ptr(), (*(*plan).state).es_processed) };
+    let row = Offered { relation, place, strength, had: (callbacks().rows_locked)(), counted };
+    with_watched(plan, |watched| watched.offered.push(row));
+}
+
 /// The server has locked the last row of this plan, and not skipped it.
 pub(super) fn keep_row(plan: *mut pg_sys::PlanState) {
-    with_watched(plan, |watched| watched.before_skippable = None);
+    with_watched(plan, |watched| watched.offered.clear());
 }
 
 /// Whether a row is to be handed over: `false` if another node has it and it is to be skipped.
@@ -289,6 +325,10 @@ unsafe fn lock_changed(
             }
             _ => Policy::Wait,
         };
+        // Each row of a statement that counts none would have to be looked at.
+        if policy == Policy::Wait && (*state).canSetTag {
+            offer(plan, info.ri_RelationDesc, place, Strength::NoKeyUpdate);
+        }
         if lock_at(plan, info.ri_RelationDesc, place, strength, policy) == Got::Enough {
             with_watched(plan, |watched| watched.enough = true);
         }
@@ -368,10 +408,7 @@ unsafe fn lock_marked(
                 LockWaitPolicy::LockWaitBlock => Policy::Wait,
                 _ => Policy::Ask,
             };
-            if (*mark).waitPolicy == LockWaitPolicy::LockWaitSkip {
-                let had = (callbacks().rows_locked)();
-                with_watched(plan, |watched| _ = watched.before_skippable.get_or_insert(had));
-            }
+            offer(plan, (*mark).relation, place, strength);
             if lock_at(plan, (*mark).relation, place, || (strength, Purpose::Hold), policy)
                 == Got::Busy
             {

@@ -34,6 +34,7 @@ pub mod ranges;
 pub mod reorder_buffer;
 pub mod rights;
 pub mod role_settings;
+pub mod row_lockers;
 pub mod segment;
 pub mod session;
 pub mod shmem;

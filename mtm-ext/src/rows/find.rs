@@ -13,6 +13,7 @@ use super::exact_text::distinct_text;
 use super::target::{self, Target};
 use super::{keyless_scan, types};
 use crate::pg::catalog::key_index;
+use crate::pg::row_lockers;
 use crate::pg::{compat, xact};
 
 /// What became of a search.
@@ -491,35 +492,9 @@ pub(super) unsafe fn holder(
     // is advice only, whoever waits looks again.
     unsafe {
         let tuple = (*slot.cast::<pg_sys::BufferHeapTupleTableSlot>()).base.tuple;
-        let header = (*tuple).t_data;
-        let mask = u32::from((*header).t_infomask);
-        let xmax = (*header).t_choice.t_heap.t_xmax;
-        if mask & pg_sys::HEAP_XMAX_INVALID != 0 {
-            return None;
-        }
-        if mask & pg_sys::HEAP_XMAX_IS_MULTI == 0 {
-            let status = status_of_one(mask, u32::from((*header).t_infomask2));
-            return (excludes(status, mode) && in_progress(xmax)).then_some(xmax);
-        }
-        let mut members: *mut pg_sys::MultiXactMember = ptr::null_mut();
-        let only = mask & pg_sys::HEAP_XMAX_LOCK_ONLY != 0;
-        let count = pg_sys::GetMultiXactIdMembers(xmax, &mut members, false, only);
-        (0..count.max(0) as usize)
-            .map(|i| *members.add(i))
-            .find(|m| excludes(m.status, mode) && in_progress(m.xid))
-            .map(|m| m.xid)
-    }
-}
-
-/// How a row is locked whose header names one transaction. An update counts as the lock that it takes.
-const fn status_of_one(mask: u32, mask2: u32) -> pg_sys::MultiXactStatus::Type {
-    use pg_sys::MultiXactStatus as Status;
-    let only_locks = mask & pg_sys::HEAP_XMAX_LOCK_ONLY != 0;
-    match mask & pg_sys::HEAP_LOCK_MASK {
-        pg_sys::HEAP_XMAX_KEYSHR_LOCK if only_locks => Status::MultiXactStatusForKeyShare,
-        pg_sys::HEAP_XMAX_SHR_LOCK if only_locks => Status::MultiXactStatusForShare,
-        _ if mask2 & pg_sys::HEAP_KEYS_UPDATED != 0 => Status::MultiXactStatusForUpdate,
-        _ => Status::MultiXactStatusForNoKeyUpdate,
+        row_lockers::find(&(*tuple).t_data.read_volatile(), |xid, how| {
+            excludes(how, mode) && in_progress(xid)
+        })
     }
 }
 

@@ -62,6 +62,7 @@ mod leaving;
 mod like_plain;
 pub(crate) mod load;
 mod local;
+mod local_waits;
 mod lock_table;
 mod log_messages;
 mod maintenance;
@@ -242,6 +243,7 @@ const GROUPS: &[&[Check]] = &[
     row_waits::CHECKS,
     value_waits::CHECKS,
     needless_waits::CHECKS,
+    local_waits::CHECKS,
     exclusions::CHECKS,
     many_rows::CHECKS,
     table_locks::CHECKS,

@@ -423,6 +423,7 @@ impl Target {
                     Got::Asked => {}
                     Got::Enough => return got,
                     _ if met.is_none() => return lock_others(),
+                    _ if met.is_some_and(|place| self.is_gone(state, place)) => {}
                     _ => {
                         if action == OnConflictAction::ONCONFLICT_NOTHING {
                             // One server locks nothing, either.
@@ -432,6 +433,27 @@ impl Target {
                     }
                 }
             }
+        }
+    }
+
+    /// Whether DO UPDATE loses the row that it has met while it waits for somebody of this node. The server would then
+    /// insert or update one that nobody was asked for.
+    ///
+    /// # Safety
+    /// As [`Self::ask`].
+    unsafe fn is_gone(
+        &self,
+        state: *mut pg_sys::ModifyTableState,
+        met: pg_sys::ItemPointerData,
+    ) -> bool {
+        // SAFETY: the caller's promise.
+        unsafe {
+            let (estate, table) = ((*state).ps.state, (*self.info).ri_RelationDesc);
+            on_conflict(state) == OnConflictAction::ONCONFLICT_UPDATE
+                && !crate::transaction::statement_hooks::keeps_its_snapshot()
+                && !super::with_reader((*state).ps.lefttree, table, |reader| {
+                    reader.hold(met, pg_sys::ExecUpdateLockMode(estate, self.info), &*estate)
+                })
         }
     }
 

@@ -4,7 +4,7 @@
 
 use super::row_names::Table;
 use crate::pg::callbacks::{Got, Policy, callbacks};
-use crate::pg::{lockwait, proc, xact};
+use crate::pg::{lockwait, proc, row_lockers, xact};
 use mtm_node::lock_manager::{Purpose, Row, Strength};
 use pgrx::pg_sys::{self, ItemPointerData, TM_Result, TransactionId};
 
@@ -219,25 +219,78 @@ impl Reader {
     ///
     /// # Safety
     /// As [`Self::name`].
-    unsafe fn is_touched_by_others(&self, mut place: ItemPointerData) -> bool {
-        // SAFETY: the caller's promise. A heap's slot keeps the page; others may change the header meanwhile, so that is only compared.
+    unsafe fn is_touched_by_others(&self, place: ItemPointerData) -> bool {
+        // SAFETY: the caller's promise.
         unsafe {
-            let any = &raw mut pg_sys::SnapshotAnyData;
-            if (*self.slot).tts_ops != &raw const pg_sys::TTSOpsBufferHeapTuple
-                || !pg_sys::table_tuple_fetch_row_version(
-                    self.relation,
-                    &raw mut place,
-                    any,
-                    self.slot,
-                )
-            {
-                return false;
-            }
-            let header = self.take_header();
+            let Some(header) = self.header(place) else { return false };
             let (flags, by) = (u32::from(header.t_infomask), header.t_choice.t_heap.t_xmax);
             // For several holders the server waits in any case.
             flags & (pg_sys::HEAP_XMAX_INVALID | pg_sys::HEAP_XMAX_IS_MULTI) == 0
                 && !pg_sys::TransactionIdIsCurrentTransactionId(by)
+        }
+    }
+
+    /// Whether this transaction has changed the row, or has the server's lock of it at least so.
+    ///
+    /// # Safety
+    /// As [`Self::name`].
+    pub(super) unsafe fn is_mine(&self, place: ItemPointerData, strength: Strength) -> bool {
+        // SAFETY: the caller's promise. The server numbers its locks as strengths are, and changes above them.
+        unsafe {
+            let is_me = |xid| pg_sys::TransactionIdIsCurrentTransactionId(xid);
+            self.header(self.latest(place)).is_some_and(|header| {
+                is_me(header.t_choice.t_heap.t_xmin)
+                    || row_lockers::find(&header, |xid, how| is_me(xid) && how >= strength as u32)
+                        .is_some()
+            })
+        }
+    }
+
+    /// That of the version at this place, if the table is a heap.
+    ///
+    /// # Safety
+    /// As [`Self::name`].
+    unsafe fn header(&self, mut place: ItemPointerData) -> Option<pg_sys::HeapTupleHeaderData> {
+        let any = &raw mut pg_sys::SnapshotAnyData;
+        // SAFETY: the caller's promise.
+        unsafe {
+            let is_there = (*self.slot).tts_ops == &raw const pg_sys::TTSOpsBufferHeapTuple
+                && pg_sys::table_tuple_fetch_row_version(
+                    self.relation,
+                    &raw mut place,
+                    any,
+                    self.slot,
+                );
+            is_there.then(|| self.take_header())
+        }
+    }
+
+    /// Takes the server's lock of a version, as ON CONFLICT is about to; `false` if somebody has replaced or deleted it.
+    ///
+    /// # Safety
+    /// A new row of this query has just met it.
+    pub(super) unsafe fn hold(
+        &self,
+        mut place: ItemPointerData,
+        mode: pg_sys::LockTupleMode::Type,
+        state: &pg_sys::EState,
+    ) -> bool {
+        let mut failure = pg_sys::TM_FailureData::default();
+        // SAFETY: the caller's promise. The slot is emptied, so that it keeps no page.
+        unsafe {
+            let result = pg_sys::table_tuple_lock(
+                self.relation,
+                &raw mut place,
+                state.es_snapshot,
+                self.slot,
+                state.es_output_cid,
+                mode,
+                pg_sys::LockWaitPolicy::LockWaitBlock,
+                0,
+                &raw mut failure,
+            );
+            pg_sys::ExecClearTuple(self.slot);
+            !matches!(result, TM_Result::TM_Updated | TM_Result::TM_Deleted)
         }
     }
 
@@ -246,10 +299,12 @@ impl Reader {
     /// # Safety
     /// It is a heap's, and has one.
     unsafe fn take_header(&self) -> pg_sys::HeapTupleHeaderData {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller's promise; the slot keeps the page, under whose lock nobody changes the header.
         unsafe {
-            let header =
-                (*(*self.slot.cast::<pg_sys::HeapTupleTableSlot>()).tuple).t_data.read_volatile();
+            let slot = self.slot.cast::<pg_sys::BufferHeapTupleTableSlot>();
+            pg_sys::LockBuffer((*slot).buffer, pg_sys::BUFFER_LOCK_SHARE.cast_signed());
+            let header = (*(*slot).base.tuple).t_data.read();
+            pg_sys::LockBuffer((*slot).buffer, pg_sys::BUFFER_LOCK_UNLOCK.cast_signed());
             pg_sys::ExecClearTuple(self.slot);
             header
         }

@@ -1,0 +1,94 @@
+//! A statement that has its row from all other nodes may still wait for one of its own, or pass the row by. Other nodes
+//! then wait for just what its server has locked. Each check passes on one server, too (`--plain`).
+
+use super::arena::Arena;
+use super::checks;
+use super::row_waits::{table, while_waits};
+use super::value_waits::fails;
+use crate::wait::until;
+use anyhow::{Result, ensure};
+use std::time::Duration;
+
+checks!("local_waits":
+    a_row_that_no_longer_matches_stays_locked,
+    the_first_row_of_a_skipped_pair_stays_locked,
+    a_deleted_row_leaves_its_key_free,
+    an_upsert_whose_row_is_deleted_has_its_value,
+    who_is_waited_for_goes_first,
+);
+
+fn a_row_that_no_longer_matches_stays_locked(a: &Arena) -> Result<()> {
+    table(a, "lw_job")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    two.run("BEGIN; DECLARE jobs CURSOR FOR SELECT id FROM lw_job WHERE v = 0 ORDER BY id FOR UPDATE SKIP LOCKED")?;
+    one.run("UPDATE lw_job SET v = 1 WHERE id = 1")?;
+    ensure!(two.one("FETCH jobs")? == "2", "the first job is taken");
+    fails(&one, "SELECT FROM lw_job WHERE id = 1 FOR UPDATE NOWAIT", "55P03")
+}
+
+fn the_first_row_of_a_skipped_pair_stays_locked(a: &Arena) -> Result<()> {
+    table(a, "lw_pair")?;
+    let (one, holder, two) = (a.on(1)?, a.on(2)?, a.on(2)?);
+    holder.run("BEGIN; SELECT FROM lw_pair WHERE id = 1 FOR SHARE; SELECT FROM lw_pair WHERE id = 2 FOR UPDATE")?;
+    two.run(
+        "BEGIN; SELECT FROM lw_pair x, lw_pair y WHERE (x.id, y.id) = (1, 2) FOR SHARE SKIP LOCKED",
+    )?;
+    holder.run("COMMIT")?;
+    one.run("SELECT FROM lw_pair WHERE id = 2 FOR UPDATE NOWAIT")?;
+    fails(&one, "SELECT FROM lw_pair WHERE id = 1 FOR UPDATE NOWAIT", "55P03")
+}
+
+fn a_deleted_row_leaves_its_key_free(a: &Arena) -> Result<()> {
+    table(a, "lw_gone")?;
+    let (lock, delete) =
+        ("SELECT FROM lw_gone WHERE id = 1 FOR UPDATE", "DELETE FROM lw_gone WHERE id = 1");
+    for sql in [lock, delete, "UPDATE lw_gone SET v = 1 WHERE id = 1"] {
+        let (holder, waiter) = (a.on(1)?, a.on(1)?);
+        holder.run(&format!("BEGIN; {lock}"))?;
+        waiter.run("BEGIN")?;
+        while_waits(a, 1, &waiter, sql, || {
+            Ok(holder.run(&format!("{delete}; COMMIT")).map(drop)?)
+        })??;
+        a.run(2, "SET LOCAL lock_timeout = '5s'; INSERT INTO lw_gone VALUES (1, 0)")?;
+    }
+    Ok(())
+}
+
+fn an_upsert_whose_row_is_deleted_has_its_value(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE lw_once(id int PRIMARY KEY, k int UNIQUE, n int); INSERT INTO lw_once VALUES (1, 7, 0)")?;
+    let upsert = |id| {
+        format!(
+            "BEGIN; INSERT INTO lw_once VALUES ({id}, 7, 0) ON CONFLICT (k) DO UPDATE SET n = 1"
+        )
+    };
+    let (holder, one, two) = (a.on(1)?, a.on(1)?, a.on(2)?);
+    holder.run("BEGIN; TABLE lw_once FOR UPDATE")?;
+    while_waits(a, 1, &one, &upsert(2), || {
+        Ok(holder.run("DELETE FROM lw_once; COMMIT").map(drop)?)
+    })??;
+    while_waits(a, 2, &two, &upsert(3), || Ok(one.run("COMMIT").map(drop)?))??;
+    two.run("COMMIT")?;
+    a.expect("TABLE lw_once", "2,7,1")
+}
+
+/// As who inserts a child and counts it in its parent, which somebody wants to lock and a third one to update.
+fn who_is_waited_for_goes_first(a: &Arena) -> Result<()> {
+    table(a, "lw_parent")?;
+    let (child, locker, other) = (a.on(1)?, a.on(1)?, a.on(2)?);
+    let waits =
+        format!("SELECT wait_event_type FROM pg_stat_activity WHERE pid = {}", other.backend()?);
+    let count = "UPDATE lw_parent SET v = v + 1 WHERE id = 1; COMMIT";
+    child.run("BEGIN; TABLE lw_parent FOR KEY SHARE")?;
+    other.run("BEGIN")?;
+    while_waits(a, 1, &locker, "SELECT FROM lw_parent WHERE id = 1 FOR UPDATE", || {
+        std::thread::scope(|scope| {
+            let third = scope.spawn(|| other.run(count));
+            until("the third one waits or has passed", Duration::from_secs(20), || {
+                Ok((third.is_finished() || a.ask(2, &waits)? == "Lock").then_some(()))
+            })?;
+            child.run(count)?;
+            Ok(third.join().expect("no panic").map(drop)?)
+        })
+    })??;
+    a.expect("SELECT sum(v) FROM lw_parent", "2")
+}

@@ -118,15 +118,26 @@ impl Changed {
     }
 }
 
+/// Whether a query has neither NOWAIT nor SKIP LOCKED.
+///
+/// # Safety
+/// It is about to run.
+pub(crate) unsafe fn waits_for_locks(query: &pg_sys::QueryDesc) -> bool {
+    // SAFETY: the caller's promise; the list holds what it is said to.
+    unsafe {
+        let mut marks = elements::<pg_sys::PlanRowMark>((*query.plannedstmt).rowMarks).into_iter();
+        marks.all(|mark| (*mark).waitPolicy == pg_sys::LockWaitPolicy::LockWaitBlock)
+    }
+}
+
 /// What a query of these tables waits for. With NOWAIT or SKIP LOCKED it must meet no lock of an acknowledged transaction.
 ///
 /// # Safety
 /// As [`read_by`].
 pub(crate) unsafe fn awaited_by(query: &pg_sys::QueryDesc, tables: u64) -> Reach {
-    // SAFETY: the caller's promise; the list holds what it is said to.
+    // SAFETY: the caller's promise.
     unsafe {
-        let mut marks = elements::<pg_sys::PlanRowMark>((*query.plannedstmt).rowMarks).into_iter();
-        match marks.all(|mark| (*mark).waitPolicy == pg_sys::LockWaitPolicy::LockWaitBlock) {
+        match waits_for_locks(query) {
             true => read_by(query).unwrap_or_else(|| Reach::of_tables(tables)),
             false => Reach::of_tables(tables).with(Reach::of_locks(tables)),
         }

@@ -36,8 +36,10 @@ pub(crate) const READERS: [u32; 12] = [
     pg_sys::F_TS_REWRITE_TSQUERY_TEXT,
     pg_sys::F_PG_EXPORT_SNAPSHOT,
 ];
-/// Those that read a large object with it.
-const OF_LARGE_OBJECTS: [u32; 4] = [
+/// Those that look for a large object.
+const OF_LARGE_OBJECTS: [u32; 6] = [
+    pg_sys::F_LO_PUT,
+    pg_sys::F_LO_UNLINK,
     pg_sys::F_LO_OPEN,
     pg_sys::F_LO_GET_OID.to_u32(),
     pg_sys::F_LO_GET_OID_INT8_INT4,
@@ -138,6 +140,9 @@ unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) -> bool {
     unsafe {
         // With another one to compare it is a new one, also in a transaction that keeps its first.
         let keeps = statement_hooks::keeps_its_snapshot() && (*desc).crosscheck_snapshot.is_null();
+        if keeps && SETTLED.get() == statement_hooks::transaction() {
+            await_locks(&*desc);
+        }
         before((*desc).snapshot, keeps, || {
             match if shares_its_snapshot(desc) { ALL } else { tables_of((*desc).plannedstmt) } {
                 0 => Reach::NONE,
@@ -145,6 +150,27 @@ unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) -> bool {
                 tables => keys::awaited_by(&*desc, tables),
             }
         }) && !names_functions((*desc).plannedstmt)
+    }
+}
+
+/// A query goes on with an older snapshot. With NOWAIT or SKIP LOCKED it must still meet no lock of an acknowledged
+/// transaction.
+///
+/// # Safety
+/// It is about to run.
+unsafe fn await_locks(query: &pg_sys::QueryDesc) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        if !keys::waits_for_locks(query) {
+            await_ends(keys::awaited_by(query, tables_of(query.plannedstmt)));
+        }
+    }
+}
+
+/// Waits as a reader of these rows, for somebody who finds them by no snapshot.
+fn await_ends(rows: Reach) {
+    if has_news() && !sqlrun::is_own() && statement_hooks::serves_client() {
+        (callbacks::callbacks().await_promised)(rows, &mut || (), None);
     }
 }
 
@@ -165,6 +191,21 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
                 false
             }
             NodeTag::T_TransactionStmt => false,
+            NodeTag::T_VacuumStmt => {
+                await_ends(Reach::ALL);
+                statement_hooks::keeps_its_snapshot()
+            }
+            NodeTag::T_FetchStmt => {
+                let cursor =
+                    pg_sys::GetPortalByName((*statement.cast::<pg_sys::FetchStmt>()).portalname);
+                // The query of one that has failed is gone.
+                let ready =
+                    cursor.as_ref().filter(|one| one.status == pg_sys::PortalStatus::PORTAL_READY);
+                if let Some(query) = ready.and_then(|one| one.queryDesc.as_ref()) {
+                    await_locks(query);
+                }
+                statement_hooks::keeps_its_snapshot()
+            }
             // The only snapshot of a transaction cannot be taken again once that has written something.
             _ if statement_hooks::keeps_its_snapshot() => true,
             NodeTag::T_CopyStmt => {

@@ -26,6 +26,8 @@ checks!("fresh_reads":
     validated_constraints,
     locks_without_waiting,
     locks_of_an_acknowledged_commit_are_free,
+    so_they_are_for_an_older_snapshot,
+    statistics,
     cursors,
     explained_queries,
     tables_from_queries,
@@ -211,6 +213,18 @@ fn validated_constraints(a: &Arena) -> Result<()> {
         checker.run("BEGIN; TABLE fr_valid")?;
         writer.run(&format!("UPDATE fr_valid SET v = {v}"))?;
         checker.run(&format!("ALTER TABLE fr_valid VALIDATE CONSTRAINT c{v}; ROLLBACK"))?;
+    }
+    Ok(())
+}
+
+fn statistics(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE fr_counted(id serial PRIMARY KEY) WITH (autovacuum_enabled = off)")?;
+    let (writer, counter) = (a.on(1)?, a.on(2)?);
+    for round in 1..=ROUNDS {
+        writer.run("INSERT INTO fr_counted SELECT FROM generate_series(1, 1000)")?;
+        counter.run("ANALYZE fr_counted")?;
+        let rows = counter.one("SELECT reltuples FROM pg_class WHERE relname = 'fr_counted'")?;
+        ensure!(rows == format!("{round}000"), "{rows} rows in round {round}");
     }
     Ok(())
 }
@@ -533,6 +547,27 @@ fn locks_of_an_acknowledged_commit_are_free(a: &Arena) -> Result<()> {
                 taker.run("TABLE fr_job FOR UPDATE SKIP LOCKED")?.len() == 1,
                 "skipped after {sql}"
             );
+        }
+    }
+    Ok(())
+}
+
+fn so_they_are_for_an_older_snapshot(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE fr_task(id int PRIMARY KEY); INSERT INTO fr_task VALUES (1);
+         CREATE TABLE fr_try(id serial PRIMARY KEY, task int REFERENCES fr_task)",
+    )?;
+    let (writer, taker) = (a.on(1)?, a.on(2)?);
+    let take = "TABLE fr_task FOR UPDATE NOWAIT";
+    for (begin, take) in [
+        ("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT", take),
+        (&format!("BEGIN; DECLARE tasks CURSOR FOR {take}"), "FETCH tasks"),
+    ] {
+        for _ in 0..ROUNDS {
+            taker.run(begin)?;
+            writer.run("INSERT INTO fr_try(task) SELECT 1 FROM generate_series(1, 500)")?;
+            taker.run(&format!("{take}; COMMIT")).context(begin.to_owned())?;
         }
     }
     Ok(())

@@ -42,6 +42,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     calls: hook::access::calls,
     writes: hook::access::writes,
     await_promised: hook::readers::await_promised,
+    await_causes: worker::await_causes,
     begins: hook::commit::begins,
     pre_commit: hook::commit::pre_commit,
     pre_prepare: hook::prepare_transaction::pre_prepare,

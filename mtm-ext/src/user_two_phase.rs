@@ -94,6 +94,19 @@ pub fn ended_by(work: &Work) -> Option<u32> {
     Some(local(&first))
 }
 
+/// Whether the commit of an operation that was applied may do so. Of a first one it is noted for the second.
+pub fn shows_schema_change(gid: &Gid, work: &Work, has_statements: bool) -> bool {
+    shmem::node(|state| match work.operation {
+        Operation::Prepare(_) => {
+            state.users().note_schema_change(gid, has_statements);
+            false
+        }
+        Operation::Finish { first, .. } => {
+            state.users().get(&first).is_some_and(|user| user.may_change_schema)
+        }
+    })
+}
+
 /// COMMIT PREPARED or ROLLBACK PREPARED of the user's transaction with this first operation.
 /// Nothing if somebody has ended it by hand.
 pub fn end_users(first: &Gid, decree: Decree) {

@@ -145,6 +145,8 @@ pub struct User {
     pub local: u32,
     /// Where it stands.
     pub stage: Stage,
+    /// Unless this node has applied it since its start, and found no such statement.
+    pub may_change_schema: bool,
 }
 
 /// Why an operation may not go on.
@@ -240,7 +242,7 @@ impl<'a> Users<'a> {
         if self.table.len() >= self.most {
             return Err(Obstacle::TableFull);
         }
-        let user = User { name, local: 0, stage: Stage::Preparing };
+        let user = User { name, local: 0, may_change_schema: true, stage: Stage::Preparing };
         self.table.entry(gid, || user).map(|_| ()).map_err(|_| Obstacle::TableFull)
     }
 
@@ -248,6 +250,13 @@ impl<'a> Users<'a> {
     pub fn known_as(&mut self, first: &Gid, local: u32) {
         if let Some(user) = self.table.get_mut(first) {
             user.local = local;
+        }
+    }
+
+    /// Notes whether that transaction changes the schema.
+    pub fn note_schema_change(&mut self, first: &Gid, changes_schema: bool) {
+        if let Some(user) = self.table.get_mut(first) {
+            user.may_change_schema = changes_schema;
         }
     }
 
@@ -298,7 +307,7 @@ impl<'a> Users<'a> {
     /// # Errors
     /// When there is no place for it.
     pub fn restore(&mut self, first: Gid, name: Name) -> Result<(), Obstacle> {
-        let user = User { name, local: 0, stage: Stage::Prepared };
+        let user = User { name, local: 0, may_change_schema: true, stage: Stage::Prepared };
         self.table.entry(first, || user).map(|_| ()).map_err(|_| Obstacle::TableFull)
     }
 }

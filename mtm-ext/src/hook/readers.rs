@@ -7,11 +7,11 @@ use crate::pg::shmem::{self, Backend, NodeState};
 use crate::pg::{proc, session, xact};
 use crate::{identity, machine};
 use core::sync::atomic::Ordering;
-use mtm_core::{Gid, Instant};
+use mtm_core::{Gid, Instant, NodeSet};
 use mtm_node::protocol::Protocol;
 use mtm_node::reach::Reach;
 use mtm_node::{Input, Role};
-use mtm_paxos::commit::CoordinatorState;
+use mtm_paxos::commit::{CoordinatorState, ParticipantState};
 
 /// Who has waited for so long asks the origin whether it can decide. Mostly its decision is there before.
 const ASK_US: u64 = 5_000;
@@ -59,11 +59,7 @@ pub fn await_promised(rows: Reach, take: &mut dyn FnMut(), is_safe: IsSafe<'_>) 
     let waited_for = identity::of_protocol(Protocol::THIRD);
     loop {
         let look = shmem::node(|state| {
-            let mut look = look(state, rows);
-            look.awaited.retain(|(awaited, _)| match awaited {
-                Awaited::Named(gid) => waited_for.contains(gid.origin),
-                Awaited::Hidden(..) => true,
-            });
+            let look = look(state, rows, waited_for);
             take();
             look
         });
@@ -90,6 +86,44 @@ pub fn await_promised(rows: Reach, take: &mut dyn FnMut(), is_safe: IsSafe<'_>) 
     }
 }
 
+/// Those of other nodes that this one has promised to commit.
+pub fn promised_schema_changes() -> Vec<Gid> {
+    let mut all = shmem::node(|state| {
+        let mut all = state.node().map_or_else(Vec::new, |mut node| node.promised());
+        all.retain(|gid| state.notes.get_mut(gid).is_some_and(|note| note.changes_schema));
+        all
+    });
+    all.retain(|gid| identity::of_protocol(Protocol::THIRD).contains(gid.origin));
+    all
+}
+
+/// Before a transaction is applied: it may have seen such a change. Its rows need that here, and so does whoever is to
+/// see them, whose statement is parsed before he can wait.
+pub fn await_schema_changes(gid: &Gid) {
+    wait_as_applier(gid, promised_schema_changes().into_iter().map(Awaited::Named).collect());
+}
+
+/// Before something is read with a snapshot for a transaction that is applied: waits for all that it may have seen.
+pub fn await_causes(gid: &Gid) {
+    let waited_for = identity::of_protocol(Protocol::THIRD);
+    let look = shmem::node(|state| look(state, Reach::ALL, waited_for));
+    wait_as_applier(gid, look.awaited.into_iter().map(|(awaited, _)| awaited).collect());
+}
+
+/// A cancel ends the wait, and is left to the caller.
+fn wait_as_applier(gid: &Gid, mut left: Vec<Awaited>) {
+    // The next generation waits for who applies in this one.
+    let is_needless = |state: &mut NodeState| {
+        state.participant(gid) != Some(ParticipantState::Applying)
+            || state
+                .node()
+                .is_none_or(|node| node.membership().current().generation.num != gid.generation)
+    };
+    if !left.is_empty() {
+        wait_unless(proc::now(), &mut left, || shmem::node(is_needless));
+    }
+}
+
 /// A wait may be over before that.
 fn has_ended(awaited: Awaited) -> bool {
     let mut left = vec![awaited];
@@ -97,7 +131,7 @@ fn has_ended(awaited: Awaited) -> bool {
     left.is_empty()
 }
 
-fn look(state: &mut NodeState, rows: Reach) -> Look {
+fn look(state: &mut NodeState, rows: Reach, waited_for: NodeSet) -> Look {
     // Of this node's own transactions only the tables are known.
     let own = |(number, tables)| (number, Reach::of_tables(tables));
     let came = proc::now();
@@ -133,6 +167,7 @@ fn look(state: &mut NodeState, rows: Reach) -> Look {
     }
     all.retain(|(_, changes)| changes.map_or(Reach::ALL, |(_, changed)| changed).meets(rows));
     let others = all.len() < n;
+    all.retain(|(one, _)| !matches!(one, Awaited::Named(gid) if !waited_for.contains(gid.origin)));
     let awaited = all.into_iter().map(|(one, changes)| (one, changes.map(|(n, _)| n))).collect();
     Look { came, promises, awaited, others }
 }
@@ -142,8 +177,26 @@ fn wait(look: &Look) -> bool {
     let mut left: Vec<Awaited> = look.awaited.iter().map(|(awaited, _)| *awaited).collect();
     let mut passed = false;
     loop {
+        passed |= wait_unless(look.came, &mut left, || !access::serves().0);
+        if left.is_empty() {
+            return passed;
+        }
+        proc::check_interrupts();
+        if !access::serves().0 && xact::is_application(session::ADMIN_NAME) {
+            // Who looks after a node that serves nobody sees what there is.
+            return true;
+        }
+        // An ERROR unless it will serve in a moment.
+        access::statement(&|| About::Data);
+    }
+}
+
+/// The same for who `came` at that time. Some are `left` after an interrupt, or if a long wait `is_in_vain`.
+fn wait_unless(came: Instant, left: &mut Vec<Awaited>, is_in_vain: impl Fn() -> bool) -> bool {
+    let mut passed = false;
+    loop {
         let slow = shmem::node(|state| {
-            passed |= forget_ended(state, look.came, &mut left);
+            passed |= forget_ended(state, came, left);
             state.read(!left.is_empty());
             // They are woken in this order, so the last one tends to end last.
             state.mine().reads_after = left.iter().rev().find_map(|awaited| match awaited {
@@ -160,28 +213,20 @@ fn wait(look: &Look) -> bool {
         if left.is_empty() {
             return passed;
         }
-        let waited = proc::now().since(look.came);
+        let waited = proc::now().since(came);
         let asks = slow || waited >= ASK_US;
         if asks {
-            for awaited in &left {
+            for awaited in &*left {
                 if let Awaited::Named(gid) = awaited {
                     machine::feed(Input::ReaderWaits(*gid));
                 }
             }
         }
         proc::wait(None, Some(if asks { ASK_AGAIN_US } else { ASK_US - waited }));
-        let serves = !asks || access::serves().0;
-        if serves && !proc::interrupted() {
-            continue;
+        if proc::interrupted() || asks && is_in_vain() {
+            shmem::node(|state| state.read(false));
+            return passed;
         }
-        shmem::node(|state| state.read(false));
-        proc::check_interrupts();
-        if !serves && xact::is_application(session::ADMIN_NAME) {
-            // Who looks after a node that serves nobody sees what there is.
-            return true;
-        }
-        // An ERROR unless it will serve in a moment.
-        access::statement(&|| About::Data);
     }
 }
 

@@ -24,6 +24,8 @@ pub struct Callbacks {
     /// Something is about to read these rows: waits for what this node has promised to commit there. Takes
     /// the snapshot together with the list of that. `None`, and no snapshot, if nothing waits here.
     pub await_promised: fn(mtm_node::reach::Reach, &mut dyn FnMut(), IsSafe<'_>) -> Option<Waited>,
+    /// A query has missed a row for a transaction that is applied: whether it may find it after this wait.
+    pub await_causes: fn() -> bool,
     /// A COMMIT begins: the transaction's number, if others have to agree to it.
     pub begins: fn() -> Option<LocalXid>,
     /// Nothing but the commit record is left to do.

@@ -306,6 +306,11 @@ impl Applier {
         function_rights::release_locks();
     }
 
+    /// Whether it has changed the schema.
+    pub const fn has_statements(&self) -> bool {
+        self.has_statements
+    }
+
     /// Which rows the transaction has changed or locked, unless it has changed the schema.
     pub fn reach(&self) -> mtm_node::reach::Reach {
         self.changed.reach(&xact::row_locked_relations(), &xact::row_shared_relations())

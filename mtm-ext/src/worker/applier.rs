@@ -4,6 +4,7 @@
 use super::spill::{self, Part, Rows};
 use super::{divergence, finish_prepared, open_transactions, replay_workers, two_phase_names};
 use crate::ddl::{self, apply_plain};
+use crate::hook::readers;
 use crate::locks::proxies;
 use crate::pg::bgworker::{self, Caught};
 use crate::pg::shmem::{self, NodeState, WorkerSlot};
@@ -11,6 +12,7 @@ use crate::pg::{pipe, proc, segment, sqlrun, wal, walwake, xact};
 use crate::rows::{self, Applier, function_rights, function_timeout};
 use crate::transaction::{commit_record, notify, prepared};
 use crate::{dmq, health, machine};
+use core::cell::Cell;
 use core::panic::AssertUnwindSafe;
 use core::sync::atomic::Ordering;
 use mtm_core::{Gid, NodeId};
@@ -21,7 +23,9 @@ use mtm_node::{Effect, Input, Role};
 use mtm_paxos::commit::{Decree, ParticipantState};
 
 thread_local! {
-    static SLOT: core::cell::Cell<usize> = const { core::cell::Cell::new(0) };
+    static SLOT: Cell<usize> = const { Cell::new(0) };
+    /// What is being applied, until it has waited for its causes; and whether this process may wait.
+    static EFFECT: Cell<Option<(Gid, bool)>> = const { Cell::new(None) };
 }
 
 /// Runs until the server or the receiver ends it.
@@ -205,7 +209,7 @@ impl InPlace {
             return false;
         }
         let Ok((gid, rows @ Rows::Memory(bytes))) = spill::decode(task) else { return false };
-        if begins_with_statement(bytes) {
+        if begins_with_statement(bytes) || !readers::promised_schema_changes().is_empty() {
             return false;
         }
         // What comes from here on is meant for this transaction.
@@ -296,6 +300,7 @@ fn perform(mine: &WorkerSlot, applier: &mut Applier, task: &[u8]) {
         proc::hold_cancel();
         return rows.remove();
     }
+    readers::await_schema_changes(&gid);
     let outcome =
         trying_otherwise(|| apply(mine.origin, applier, &gid, rows, Some(crate::hook::apply_ddl)));
     proc::hold_cancel();
@@ -350,12 +355,14 @@ fn apply(
     // This process may have replayed others before, and rows can come before any statement.
     ddl::set_replays(false);
     applier.begin();
+    EFFECT.set(Some((*gid, ddl.is_some())));
     proxies::call_watch();
     let mut schema_changed = false;
     let mut execute = |payload: &[u8]| {
         // A statement may roll back a part of what it does, see `release`.
         commit_record::mark_origin(mtm_core::Lsn(0));
         if !apply_plain(payload) {
+            await_causes();
             if !core::mem::replace(&mut schema_changed, true) && ddl.is_some() {
                 proxies::take_over(gid);
             }
@@ -368,6 +375,7 @@ fn apply(
     };
     apply_all(applier, gid, rows, &mut execute);
     applier.finish();
+    EFFECT.set(None);
     rows::leave_row();
     let notifications = applier.notifications();
     notify::check(&notifications);
@@ -387,7 +395,14 @@ fn apply(
     let reach = if schema_changed || work.is_some() { Reach::ALL } else { applier.reach() };
     let number = work.as_ref().and_then(crate::user_two_phase::ended_by);
     let number = number.or_else(|| xact::full_xid().map(|xid| xid.short()));
-    let may = may_prepare(gid, keep.is_some(), number.map(|number| (number, reach)));
+    let changes_schema = match &work {
+        Some(work) => {
+            crate::user_two_phase::shows_schema_change(gid, work, applier.has_statements())
+        }
+        None => applier.has_statements(),
+    };
+    let changes = number.map(|number| (number, reach));
+    let may = may_prepare(gid, keep.is_some(), changes, changes_schema);
     match (keep, work) {
         _ if !may => {}
         (Some(rows), _) => open_transactions::promise(gid, rows, notifications),
@@ -408,6 +423,18 @@ fn apply(
         }
     }
     may
+}
+
+/// Rows are found whether they are committed or not. Statements and queries see only what is, so they wait for what the
+/// transaction's origin may have seen. Returns whether that was not done before.
+pub fn await_causes() -> bool {
+    let Some((gid, may_wait)) = EFFECT.take() else { return false };
+    if !may_wait {
+        bgworker::raise("55P03", "left to an apply worker", "");
+    }
+    readers::await_causes(&gid);
+    proc::check_interrupts();
+    true
 }
 
 /// Applies what this node had promised to commit when it stopped, and prepares it. For a process
@@ -487,13 +514,14 @@ pub fn apply_all(applier: &mut Applier, gid: &Gid, rows: Rows<'_>, ddl: &mut dyn
 }
 
 /// Whether the transaction may still be prepared.
-fn may_prepare(gid: &Gid, keep: bool, changes: Option<(u32, Reach)>) -> bool {
+fn may_prepare(gid: &Gid, keep: bool, changes: Option<(u32, Reach)>, changes_schema: bool) -> bool {
     // The promise will be behind this.
     let from = if keep { wal::inserted().0 } else { 0 };
     let note = |state: &mut NodeState| {
         if let Some(note) = state.notes.get_mut(gid) {
             note.open = from;
             note.changes = changes;
+            note.changes_schema = changes_schema;
         }
     };
     machine::feed_after(Input::TryPrepare(*gid), note).contains(&Effect::WritePrepare(*gid))

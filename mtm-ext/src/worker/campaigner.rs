@@ -359,7 +359,7 @@ fn forgotten(node: &Node<'_>) -> (Below, Vec<Gid>) {
 fn saved_users(state: &mut shmem::NodeState) -> Vec<SavedUser> {
     let users = state.users();
     let saved = |(first, user): (&Gid, &User)| {
-        let User { name, local, stage } = *user;
+        let User { name, local, stage, .. } = *user;
         SavedUser { first: *first, name, local, stage }
     };
     users.iter().map(saved).collect()

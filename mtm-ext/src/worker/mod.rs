@@ -29,6 +29,7 @@ mod standby;
 mod two_phase_names;
 mod vote_line;
 
+pub use applier::await_causes;
 pub use inbox::accept_pipe;
 pub use open_transactions::leave_nothing as leave_nothing_open;
 pub use vote_line::serve as serve_line;

@@ -2,17 +2,26 @@
 
 use super::arena::{Arena, flat};
 use super::checks;
+use super::failing::admin;
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use std::sync::mpsc::Sender;
+use std::thread::Scope;
 use std::time::Duration;
 
 checks!("causes":
     no_effect_without_its_cause,
     nor_in_an_older_snapshot_of_the_statement,
     nor_in_a_deferred_snapshot,
+    a_new_table_takes_rows_where_it_is_seen,
+    no_effect_without_its_schema_change,
+    a_large_object_is_dropped_everywhere,
+    a_remote_function_finds_the_rows,
+    a_parent_that_only_a_query_finds,
+    a_table_of_a_prepared_transaction,
 );
 
 /// At most so long a process is stopped: well below the time after which its node is left out.
@@ -42,6 +51,16 @@ fn stop_appliers(node: &Session, is_over: impl Fn() -> bool) -> Result<Vec<Pid>>
     Ok(stopped)
 }
 
+/// They go on when the result is dropped, or their time is over.
+fn resume_later<'s>(scope: &'s Scope<'s, '_>, stopped: Vec<Pid>) -> Sender<()> {
+    let (stands_still, over) = std::sync::mpsc::channel();
+    scope.spawn(move || {
+        let _ = over.recv_timeout(STANDS_STILL);
+        stopped.iter().try_for_each(|pid| kill(*pid, Signal::SIGCONT))
+    });
+    stands_still
+}
+
 /// Runs `read` while a process of node 3 stands still between its promise and the commit of x, which node 2 has seen and
 /// copied to y.
 fn with_cause_behind<R>(a: &Arena, table: &str, read: impl Fn() -> Result<R>) -> Result<R> {
@@ -55,11 +74,7 @@ fn with_cause_behind<R>(a: &Arena, table: &str, read: impl Fn() -> Result<R>) ->
             let stopped = stop_appliers(&three, || cause.is_finished())?;
             let is_any = !stopped.is_empty();
             // One that was stopped with a lock of the server keeps everybody waiting.
-            let (stands_still, over) = std::sync::mpsc::channel::<()>();
-            scope.spawn(move || {
-                let _ = over.recv_timeout(STANDS_STILL);
-                stopped.iter().try_for_each(|pid| kill(*pid, Signal::SIGCONT))
-            });
+            let stands_still = resume_later(scope, stopped);
             // If it is decided, node 3 has promised it.
             let seen = two.one(&x)?;
             let found = (is_any && seen != before).then(|| {
@@ -158,4 +173,134 @@ fn nor_in_a_deferred_snapshot(a: &Arena) -> Result<()> {
         ensure!(found[0] == found[1], "node 3 shows x and y as {}", flat(&found));
     }
     Ok(())
+}
+
+/// Waits until a query has rows.
+fn answer(a: &Arena, node: usize, query: &str) -> Result<String> {
+    until(query, PATIENCE, || Ok(Some(a.ask(node, query)?).filter(|rows| !rows.is_empty())))
+}
+
+/// Stops the processes of an answer until the result is dropped, or their time is over.
+fn stop<'s>(scope: &'s Scope<'s, '_>, pids: &str) -> Result<Sender<()>> {
+    let pids =
+        pids.split(';').map(|pid| pid.parse().map(Pid::from_raw)).collect::<Result<Vec<_>, _>>()?;
+    pids.iter().try_for_each(|pid| kill(*pid, Signal::SIGSTOP))?;
+    Ok(resume_later(scope, pids))
+}
+
+/// Runs `work` when node 2 shows a change, while node 3 stands still between its promise and the commit.
+fn with_commit_behind(a: &Arena, change: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    a.run(1, "DROP TABLE IF EXISTS ca_gate; CREATE TABLE ca_gate(id int PRIMARY KEY)")?;
+    std::thread::scope(|scope| {
+        let (one, two, three) = (a.on(1)?, admin(a, 2)?, admin(a, 3)?);
+        // So many rows are prepared there.
+        one.run(&format!("BEGIN; INSERT INTO ca_gate SELECT generate_series(1, 2000); {change}"))?;
+        two.run("BEGIN; LOCK ca_gate")?;
+        three.run("BEGIN; LOCK ca_gate")?;
+        let cause = scope.spawn(move || one.run("COMMIT"));
+        let workers = "SELECT pid FROM pg_stat_activity WHERE backend_type ~ 'dynworker'";
+        let pid = answer(a, 3, &format!("{workers} AND wait_event = 'relation'"))?;
+        three.run("ROLLBACK")?;
+        answer(a, 3, "SELECT gid FROM pg_prepared_xacts")?;
+        answer(a, 3, &format!("{workers} AND pid = {pid} AND wait_event_type = 'Extension'"))?;
+        let stands_still = stop(scope, &pid)?;
+        two.run("ROLLBACK")?;
+        answer(a, 2, "TABLE ca_gate LIMIT 1")?;
+        work()?;
+        drop(stands_still);
+        cause.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        Ok(())
+    })
+}
+
+fn a_new_table_takes_rows_where_it_is_seen(a: &Arena) -> Result<()> {
+    with_commit_behind(a, "CREATE TABLE ca_new(id int PRIMARY KEY)", || {
+        a.run(2, "BEGIN; INSERT INTO ca_new VALUES (1); COMMIT").map(drop)
+    })
+}
+
+fn no_effect_without_its_schema_change(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE ca_whole(id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE ca_counts(n int PRIMARY KEY);
+         CREATE TABLE ca_part(id int PRIMARY KEY); INSERT INTO ca_part VALUES (1)",
+    )?;
+    for (change, count) in [
+        ("ALTER TABLE ca_whole ATTACH PARTITION ca_part DEFAULT", "SELECT count(*) FROM ca_whole"),
+        ("CREATE FUNCTION ca_count() RETURNS int RETURN 2", "SELECT ca_count()"),
+    ] {
+        with_commit_behind(a, change, || {
+            a.run(2, &format!("INSERT INTO ca_counts {count}"))?;
+            let is_same = a.ask(3, &format!("SELECT max(n) = ({count}) FROM ca_counts"))?;
+            ensure!(is_same == "t", "node 3 shows an effect without {change}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+fn a_large_object_is_dropped_everywhere(a: &Arena) -> Result<()> {
+    with_commit_behind(a, "SELECT lo_from_bytea(74242, 'x')", || {
+        a.run(2, "SELECT lo_unlink(74242)").map(drop)
+    })?;
+    a.expect("SELECT count(*) FROM pg_largeobject_metadata WHERE oid = 74242", "0")
+}
+
+fn a_remote_function_finds_the_rows(a: &Arena) -> Result<()> {
+    let all = table(a, "ca_remote")?;
+    a.run(1, "CREATE FUNCTION ca_adds() RETURNS void LANGUAGE sql AS 'UPDATE public.ca_remote SET v = v + 1'")?;
+    let two = a.on(2)?;
+    two.run("SET multimaster.remote_functions = 'public.ca_adds'")?;
+    with_commit_behind(a, "INSERT INTO ca_remote VALUES ('z', 0)", || {
+        Ok(two.run("SELECT ca_adds()").map(drop)?)
+    })?;
+    a.expect(&all, "1;1;1")
+}
+
+fn a_parent_that_only_a_query_finds(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TYPE ca_word AS ENUM ('one'); CREATE FUNCTION ca_number(ca_word) RETURNS int IMMUTABLE RETURN 1;
+         CREATE CAST (ca_word AS int) WITH FUNCTION ca_number AS IMPLICIT;
+         CREATE TABLE ca_up(id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE ca_up_all PARTITION OF ca_up DEFAULT;
+         CREATE TABLE ca_down(up ca_word PRIMARY KEY REFERENCES ca_up)",
+    )?;
+    with_commit_behind(a, "INSERT INTO ca_up VALUES (1)", || {
+        a.run(2, "BEGIN; INSERT INTO ca_down VALUES ('one'); COMMIT").map(drop)
+    })
+}
+
+/// No lock holds up the vote for a `COMMIT PREPARED`. So node 2 gets it late, and node 3 the decision.
+fn a_table_of_a_prepared_transaction(a: &Arena) -> Result<()> {
+    a.run(1, "BEGIN; CREATE TABLE ca_prepared(id int PRIMARY KEY); PREPARE TRANSACTION 'ca'")?;
+    let stream = |to| {
+        answer(
+            a,
+            1,
+            &format!(
+                "SELECT active_pid FROM pg_replication_slots WHERE active AND slot_name ~ '{to}$'"
+            ),
+        )
+    };
+    let serves = |node, call| {
+        answer(
+            a,
+            node,
+            &format!(
+                "SELECT pid FROM pg_stat_activity WHERE query LIKE '/* multimaster */ CALL mtm.{call},%'"
+            ),
+        )
+    };
+    let to_three = [stream(3)?, serves(1, "line_serve(3")?, serves(3, "dmq_receive(1")?].join(";");
+    std::thread::scope(|scope| {
+        let is_late = stop(scope, &stream(2)?)?;
+        let cause = scope.spawn(|| a.run(1, "COMMIT PREPARED 'ca'"));
+        answer(a, 3, "SELECT count(*) FROM pg_prepared_xacts HAVING count(*) <> 1")?;
+        let stands_still = stop(scope, &to_three)?;
+        drop(is_late);
+        answer(a, 2, "SELECT oid FROM pg_class WHERE relname = 'ca_prepared'")?;
+        a.run(2, "BEGIN; INSERT INTO ca_prepared VALUES (1); COMMIT")?;
+        drop(stands_still);
+        cause.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map(drop)
+    })
 }

@@ -48,7 +48,8 @@ fn what_is_aborted_changes_nothing() {
     users.hold(gid(3), &finish(2, Decree::Commit)).unwrap();
     users.end(gid(9), &finish(2, Decree::Commit), Decree::Commit);
     users.end(gid(3), &finish(2, Decree::Commit), Decree::Abort);
-    let prepared = User { name: name("a"), local: 0, stage: Stage::Prepared };
+    let prepared =
+        User { name: name("a"), local: 0, stage: Stage::Prepared, may_change_schema: true };
     assert_eq!(users.get(&gid(2)), Some(&prepared));
     // The word that comes late for a first operation does not take back what its user has.
     users.end(gid(2), &prepare("a"), Decree::Abort);

@@ -269,6 +269,8 @@ pub struct Note {
     pub undecided: Instant,
     /// Its number in this server, and the rows that it changes, once it may be promised.
     pub changes: Option<(u32, Reach)>,
+    /// From then on: whether its commit changes the schema.
+    pub changes_schema: bool,
 }
 
 impl Note {
@@ -284,6 +286,7 @@ impl Note {
             unawaited: false,
             undecided: Instant(0),
             changes: None,
+            changes_schema: false,
         }
     }
 }

@@ -5,6 +5,7 @@
 //! transaction in progress deletes: KEY SHARE waits for that one. Updates of other columns, the
 //! usual load of a parent table, are not waited for.
 
+use crate::pg::callbacks::callbacks;
 use crate::pg::rights::{self, User};
 use crate::pg::{sys, xact};
 use pgrx::PgSqlErrorCode;
@@ -155,9 +156,10 @@ impl Parents {
                 Self::Indexes(probes) => probes.iter_mut().any(|probe| probe.hold(values)),
                 Self::Query { question, shape, parent, index } => {
                     plans.ask(question, values)
-                        || shape
-                            .as_ref()
-                            .is_some_and(|shape| hold_in_partitions(*parent, *index, shape, values))
+                        || match shape {
+                            Some(shape) => hold_in_partitions(*parent, *index, shape, values),
+                            None => (callbacks().await_causes)() && plans.ask(question, values),
+                        }
                 }
             }
         }

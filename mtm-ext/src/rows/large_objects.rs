@@ -104,6 +104,7 @@ pub fn called(function: Oid) {
         _ => return,
     };
     watched::refuse_before_cluster("large objects");
+    crate::transaction::single_statement::calls_writer();
     if writes || !makes {
         upserts::check();
     }

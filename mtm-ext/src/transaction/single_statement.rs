@@ -35,6 +35,8 @@ enum State {
 
 thread_local! {
     static STATE: Cell<State> = const { Cell::new(State::Empty) };
+    /// The transaction has prepared a built-in function that writes.
+    static CALLS_WRITER: Cell<bool> = const { Cell::new(false) };
     /// Where the next one is kept; null until one is.
     static MEMORY: Cell<pg_sys::MemoryContext> = const { Cell::new(ptr::null_mut()) };
 }
@@ -109,7 +111,9 @@ unsafe fn may_be_repeated(plan: *const pg_sys::PlannedStmt) -> bool {
         let plan = &*plan;
         let may_write = match plan.commandType {
             // The planner notes all functions that are not built in.
-            pg_sys::CmdType::CMD_SELECT => plan.hasModifyingCTE || !plan.invalItems.is_null(),
+            pg_sys::CmdType::CMD_SELECT => {
+                plan.hasModifyingCTE || !plan.invalItems.is_null() || CALLS_WRITER.get()
+            }
             _ => true,
         };
         may_write
@@ -210,6 +214,11 @@ pub(crate) fn calls(function: Oid) {
     }
 }
 
+/// It is a built-in one that writes.
+pub(crate) fn calls_writer() {
+    CALLS_WRITER.set(true);
+}
+
 /// The server looks a function up. Of calls of triggers and of DO it says nothing else.
 pub(crate) fn looks_up(function: Oid) {
     if !matches!(STATE.get(), State::Kept(_)) {
@@ -233,7 +242,8 @@ pub(crate) fn looks_up(function: Oid) {
 fn may_act_outside(function: Oid) -> bool {
     use pg_sys::SysCacheIdentifier::{LANGOID, PROCOID};
     /// Ours in the place of the server's; those for advisory locks say themselves when it is for the session.
-    const HARMLESS: [&CStr; 4] = [c"setval", c"notify", c"advisory_lock", c"try_advisory_lock"];
+    const HARMLESS: [&CStr; 5] =
+        [c"setval", c"sequence_last_value", c"notify", c"advisory_lock", c"try_advisory_lock"];
     // SAFETY: cache look-ups inside a transaction; each row is read before it is given back.
     unsafe {
         let row = pg_sys::SearchSysCache1(PROCOID as c_int, function.into());
@@ -309,6 +319,7 @@ pub(super) fn take() -> Option<Statement> {
 
 /// The transaction has ended.
 pub(super) fn ended() {
+    CALLS_WRITER.set(false);
     not_again();
     if !is_within_statement() {
         STATE.set(State::Empty);

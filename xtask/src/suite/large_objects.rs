@@ -21,6 +21,8 @@ checks!("large_objects":
     one_number_chosen_on_two_nodes,
     one_page_written_on_two_nodes,
     written_and_dropped_at_once,
+    a_single_call_is_repeated,
+    changed_right_after_a_commit_elsewhere,
     prepared_by_a_user,
     caught_up_after_an_absence,
     switched_off,
@@ -232,6 +234,27 @@ fn race(a: &Arena, one: &str, two: &str) -> Result<[Result<(), SqlError>; 2]> {
         ensure!(is_retryable(error) || error.state == "23505", "the loser got {error}");
     }
     Ok([x, y])
+}
+
+/// The second execution may meet the winner's commit, as a client of one server would.
+fn a_single_call_is_repeated(a: &Arena) -> Result<()> {
+    let object = a.ask(1, "SELECT lo_from_bytea(0, 'x')")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    let put = format!("SELECT lo_put({object}, 0, 'y'), pg_sleep(0.3)");
+    for outcome in <[_; 2]>::from(Arena::both(|| one.run(&put), || two.run(&put))) {
+        ensure!(outcome.as_ref().err().is_none_or(|error| error.state == "XX000"), "{outcome:?}");
+    }
+    expect(a, &object, "y")
+}
+
+fn changed_right_after_a_commit_elsewhere(a: &Arena) -> Result<()> {
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run("SET multimaster.wait_peer_commits = off")?;
+    for call in ["lo_unlink(o)", "lo_put(o, 0, 'y')"].repeat(10) {
+        let object = one.one("SELECT lo_from_bytea(0, 'x')")?;
+        two.run(&format!("SELECT {call} FROM generate_series({object}, {object}) o"))?;
+    }
+    Ok(())
 }
 
 fn one_number_chosen_on_two_nodes(a: &Arena) -> Result<()> {

@@ -63,6 +63,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     rows_released: hook::row_locks::ended,
     locks_released: hook::commit::locks_released,
     advisory_released: hook::advisory::released,
+    advisory_unlocked: hook::advisory::wake_waiting,
     refuse_unless_online: hook::commit_errors::refuse_unless_online,
     before_prepare: hook::prepare_transaction::before_prepare,
     after_prepare: hook::prepare_transaction::after_prepare,

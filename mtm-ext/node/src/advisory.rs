@@ -307,6 +307,11 @@ impl AdvisoryLocks<'_> {
     /// Returns who is to be told, with [`AdvisoryMessage::Freed`].
     pub fn freed(&mut self, at: usize) -> NodeSet {
         self.places[at].left = Left::NOTHING;
+        self.waiting()
+    }
+
+    /// The same when a lock or a wish may have ended before its transaction.
+    pub fn waiting(&mut self) -> NodeSet {
         core::mem::take(&mut self.shared.waiting)
     }
 

@@ -96,6 +96,7 @@ extern "C-unwind" fn note(
         crate::transaction::log_messages::allowed(object);
         super::redirected_calls::warn_of_missed(object);
         large_objects::called(object);
+        crate::locks::advisory::function_prepared(object);
         super::lent_schema::called(object);
         super::harmless_look::calls(object);
         crate::rows::custom_settings::function_prepared(object);

@@ -13,7 +13,7 @@ use mtm_node::lock_manager::{Found, Search};
 use mtm_node::protocol::Protocol;
 use mtm_node::wire::Wire;
 
-/// Who waits asks again so often, in microseconds: what ends without a transaction's end tells nobody.
+/// Who waits asks again so often, in microseconds: the news of a release may be lost.
 const ASK_AGAIN_US: u64 = 100_000;
 /// ... and in the end: for each question the other nodes look through all their locks.
 const ASK_SELDOM_US: u64 = 1_000_000;
@@ -48,6 +48,7 @@ pub fn lock(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
     let me = proc::my_procno() as usize;
     if !JOINED.replace(true) {
         shmem::advisory(|locks| locks.join(me, proc::my_pid()));
+        advisory::wake_at_exit();
     }
     if span == Span::Transaction {
         LOCKED.with_borrow_mut(|locked| {
@@ -63,11 +64,12 @@ pub fn lock(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
     loop {
         access::await_service();
         let (_, before) = access::serves();
-        if !ask(me, key, mode, waits) {
-            return false;
-        }
-        let got = advisory::take(key, mode, span, waits);
+        let got = ask(me, key, mode, waits) && advisory::take(key, mode, span, waits);
         let counts = gives_up();
+        if !waits {
+            // Who has asked meanwhile has got no answer.
+            wake_waiting();
+        }
         if !got {
             return false;
         }
@@ -162,9 +164,17 @@ pub(super) fn ends() {
 
 /// It has released them, and others see what it has committed.
 pub fn released() {
+    advisory::forget_calls();
     if JOINED.get() {
         let waiting = shmem::advisory(|locks| locks.freed(proc::my_procno() as usize));
         send(waiting, AdvisoryMessage::Freed);
+    }
+}
+
+/// This session may have released a lock, and not by a transaction's end.
+pub fn wake_waiting() {
+    if JOINED.get() {
+        send(shmem::advisory(|locks| locks.waiting()), AdvisoryMessage::Freed);
     }
 }
 

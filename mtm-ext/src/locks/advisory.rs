@@ -1,8 +1,10 @@
 //! The server's advisory locks, and calls of its functions for them: they are exchanged for ours when they are
 //! planned ([`crate::ddl`]), as those of `setval()` are.
 
+use crate::pg::callbacks::callbacks;
 use crate::pg::{compat, rights, shmem};
-use core::ffi::CStr;
+use core::cell::Cell;
+use core::ffi::{CStr, c_int};
 use core::sync::atomic::Ordering;
 use mtm_node::advisory::{Key, Mode};
 use pgrx::pg_sys::{self, LockAcquireResult, Oid};
@@ -62,6 +64,50 @@ const CALLS: [(u32, Ours, i32); 16] = [
     (pg_sys::F_PG_TRY_ADVISORY_XACT_LOCK_SHARED_INT4_INT4, Ours::TryPair, TRANSACTION | SHARED),
 ];
 
+const RELEASE: [u32; 5] = [
+    pg_sys::F_PG_ADVISORY_UNLOCK_INT8,
+    pg_sys::F_PG_ADVISORY_UNLOCK_SHARED_INT8,
+    pg_sys::F_PG_ADVISORY_UNLOCK_INT4_INT4,
+    pg_sys::F_PG_ADVISORY_UNLOCK_SHARED_INT4_INT4,
+    pg_sys::F_PG_ADVISORY_UNLOCK_ALL,
+];
+
+thread_local! {
+    /// Whether the transaction has prepared a call of one of these.
+    static RELEASES: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The server prepares the call of a function.
+pub fn function_prepared(function: Oid) {
+    if RELEASE.contains(&function.to_u32()) {
+        RELEASES.set(true);
+    }
+}
+
+/// The transaction has ended.
+pub fn forget_calls() {
+    RELEASES.set(false);
+}
+
+/// A query or a utility statement has run. For a plain frame.
+pub fn statement_ended() {
+    if RELEASES.get() {
+        unlocked(0, 0.into());
+    }
+}
+
+/// Who waits on other nodes is told of this session's end.
+pub fn wake_at_exit() {
+    // SAFETY: these callbacks run after the server has released the session's locks, and the last one first: so while the
+    // process still has its place.
+    unsafe { pg_sys::on_shmem_exit(Some(unlocked), 0.into()) };
+}
+
+#[pgrx::pg_guard]
+extern "C-unwind" fn unlocked(_code: c_int, _argument: pg_sys::Datum) {
+    (callbacks().advisory_unlocked)();
+}
+
 /// Whether this is one of the server's functions that take advisory locks.
 pub fn takes(function: u32) -> bool {
     CALLS.iter().any(|(theirs, ..)| *theirs == function)
@@ -75,13 +121,6 @@ pub fn is_exchanged(function: u32) -> bool {
 
 /// Whether this is one of the server's functions that take or release advisory locks of the session.
 pub fn is_for_session(function: u32) -> bool {
-    const RELEASE: [u32; 5] = [
-        pg_sys::F_PG_ADVISORY_UNLOCK_INT8,
-        pg_sys::F_PG_ADVISORY_UNLOCK_SHARED_INT8,
-        pg_sys::F_PG_ADVISORY_UNLOCK_INT4_INT4,
-        pg_sys::F_PG_ADVISORY_UNLOCK_SHARED_INT4_INT4,
-        pg_sys::F_PG_ADVISORY_UNLOCK_ALL,
-    ];
     RELEASE.contains(&function)
         || CALLS.iter().any(|(theirs, _, bits)| *theirs == function && bits & TRANSACTION == 0)
 }

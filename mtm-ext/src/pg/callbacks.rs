@@ -66,6 +66,8 @@ pub struct Callbacks {
     pub locks_released: fn(),
     /// The transaction has released its advisory locks, and ended for all nodes.
     pub advisory_released: fn(),
+    /// Some may have been released at another time.
+    pub advisory_unlocked: fn(),
     /// An ERROR if this node is not ONLINE, and will not be in a moment.
     pub refuse_unless_online: fn(),
     /// The server is about to take a PREPARE TRANSACTION with this name.

@@ -159,5 +159,7 @@ extern "C-unwind" fn resources_released(
         write_locks::transaction_ended();
         ddl::lock_holders::locks_released();
         (callbacks().advisory_released)();
+    } else if last && !is_commit {
+        (callbacks().advisory_unlocked)();
     }
 }

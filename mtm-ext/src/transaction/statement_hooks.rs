@@ -1,6 +1,7 @@
 //! The server's hooks for logins, statements and queries. What may pass, `hook/access.rs` says.
 
 use super::{single_statement, snapshot, upserts};
+use crate::locks::advisory;
 use crate::pg::callbacks::{self, About};
 use crate::pg::compat::{self, Port};
 use crate::pg::session::{self, Login};
@@ -182,6 +183,7 @@ unsafe fn run_utility(call: next_hook::Utility) {
         check_statement(call.pstmt);
         next_hook::utility(PREVIOUS_UTILITY, call);
     }
+    advisory::statement_ended();
 }
 
 #[pgrx::pg_guard]
@@ -228,6 +230,7 @@ unsafe fn run_checked(desc: *mut pg_sys::QueryDesc, wanted: compat::Wanted) {
         next_hook::run(PREVIOUS_RUN, desc, wanted);
         upserts::query_ends(afterwards);
     }
+    advisory::statement_ended();
 }
 
 /// Returns what [`upserts::query_ends`] needs.
@@ -275,7 +278,7 @@ pub(super) unsafe fn only_looks(plan: *const pg_sys::PlannedStmt) -> bool {
 }
 
 /// The cells of a list; none for null.
-pub(super) unsafe fn cells(list: *const pg_sys::List) -> impl Iterator<Item = pg_sys::ListCell> {
+pub(crate) unsafe fn cells(list: *const pg_sys::List) -> impl Iterator<Item = pg_sys::ListCell> {
     // SAFETY: a list's elements array holds `length` cells.
     let n = if list.is_null() { 0 } else { unsafe { (*list).length as usize } };
     // SAFETY: as above.

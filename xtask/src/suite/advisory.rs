@@ -14,6 +14,7 @@ checks!("advisory":
     prepared_before_the_cluster,
     all_functions_exclude_other_nodes,
     counted_and_released,
+    a_release_wakes_who_waits,
     a_transactions_lock_ends_when_all_see_its_commit,
     in_functions_views_and_prepared_statements,
     calls_outside_of_queries,
@@ -59,6 +60,32 @@ fn all_functions_exclude_other_nodes(a: &Arena) -> Result<()> {
                 }
             }
         }
+    }
+    Ok(())
+}
+
+/// Who waits also asks by himself: after 1.5 s, and next a second later. On a busy machine a try may fail for that.
+fn a_release_wakes_who_waits(a: &Arena) -> Result<()> {
+    for (take, release) in [
+        ("BEGIN; SELECT pg_advisory_lock(7390)", Some("SELECT pg_advisory_unlock(7390)")),
+        ("BEGIN; SAVEPOINT s; SELECT pg_advisory_xact_lock(7390)", Some("ROLLBACK TO s")),
+        ("SELECT pg_advisory_lock(7390)", None),
+    ] {
+        until(take, Duration::from_secs(20), || {
+            let (one, two) = (a.on(1)?, a.on(2)?);
+            one.run(take)?;
+            let mut holder = Some(one);
+            let wait = "SET lock_timeout = 2400; SELECT pg_advisory_xact_lock(7390)";
+            let got = while_waits(a, 2, &two, wait, || {
+                std::thread::sleep(Duration::from_millis(1600));
+                match holder.as_ref().zip(release) {
+                    Some((one, sql)) => drop(one.run(sql)?),
+                    None => holder = None,
+                }
+                Ok(())
+            })?;
+            Ok(got.ok())
+        })?;
     }
     Ok(())
 }

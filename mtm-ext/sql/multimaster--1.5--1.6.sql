@@ -76,6 +76,12 @@ BEGIN
     END LOOP;
 END $$;
 
+-- What calls of pg_sequence_last_value() are directed to.
+CREATE FUNCTION mtm.sequence_last_value(regclass) RETURNS bigint
+    LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'sequence_last_value_wrapper';
+COMMENT ON FUNCTION mtm.sequence_last_value(regclass) IS
+    'pg_sequence_last_value() with what other nodes have handed out';
+
 -- What calls of pg_notify() are directed to, so that sessions of all nodes hear it.
 CREATE FUNCTION mtm.notify(text, text) RETURNS void
     LANGUAGE c VOLATILE PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'mtm_notify_wrapper';

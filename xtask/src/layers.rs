@@ -48,7 +48,8 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 24] = [
+const ON_NEWEST: [&str; 25] = [
+    "last_values::",
     "commit::",
     "schema::",
     "roles::defaults_that_end",

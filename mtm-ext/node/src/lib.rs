@@ -25,6 +25,7 @@ pub mod refusals;
 pub mod release;
 pub mod replayed;
 pub mod restart;
+pub mod sequence_row;
 pub mod settings;
 pub mod snapshot;
 pub mod sql;

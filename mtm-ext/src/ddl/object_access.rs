@@ -97,6 +97,7 @@ extern "C-unwind" fn note(
         super::redirected_calls::warn_of_missed(object);
         large_objects::called(object);
         crate::locks::advisory::function_prepared(object);
+        crate::sequences::function_prepared(object);
         super::lent_schema::called(object);
         super::harmless_look::calls(object);
         crate::rows::custom_settings::function_prepared(object);

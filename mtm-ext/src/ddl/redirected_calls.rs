@@ -1,5 +1,6 @@
 //! Redirected calls: `setval()`, `pg_notify()` and advisory locks act on every node: calls are directed to our own
 //! functions when they are planned. So are those of `pg_logical_emit_message()`, which other nodes would obey.
+//! The same walk finds what asks how far a sequence is.
 //!
 //! The planner puts the bodies of simple SQL functions into the query after that, so functions with such
 //! calls are kept whole: then their bodies are planned by themselves. Where an expression
@@ -11,6 +12,7 @@ use crate::pg::callbacks::callbacks;
 use crate::pg::compat::{expression_tree_walker, query_tree_walker};
 use crate::pg::{next_hook, session, xact};
 use crate::report;
+use crate::sequences::position_view;
 use crate::transaction::{log_messages, notify};
 use pgrx::pg_sys::{self, NodeTag};
 use std::cell::RefCell;
@@ -77,15 +79,22 @@ unsafe extern "C-unwind" fn keep_whole(function: pg_sys::Oid) -> bool {
 }
 
 fn has_call(source: &str) -> bool {
-    ["setval", "advisory", "pg_notify", "emit_message"].iter().any(|name| source.contains(name))
+    ["setval", "advisory", "pg_notify", "emit_message", "sequence_last_value"]
+        .iter()
+        .any(|name| source.contains(name))
 }
 
 /// The same of a body that was parsed when the function was made.
 fn has_parsed_call(body: &str) -> bool {
     body.split(":funcid ").skip(1).any(|rest| {
         let function = rest.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or(0);
-        [pg_sys::F_SETVAL_REGCLASS_INT8, pg_sys::F_SETVAL_REGCLASS_INT8_BOOL, pg_sys::F_PG_NOTIFY]
-            .contains(&function)
+        [
+            pg_sys::F_SETVAL_REGCLASS_INT8,
+            pg_sys::F_SETVAL_REGCLASS_INT8_BOOL,
+            pg_sys::F_PG_NOTIFY,
+            pg_sys::F_PG_SEQUENCE_LAST_VALUE,
+        ]
+        .contains(&function)
             || advisory::takes(function)
             || log_messages::is_writer(function.into())
     })
@@ -118,7 +127,7 @@ unsafe extern "C-unwind" fn planner(
     unsafe {
         let all = redirects();
         if all || notify::concerns() {
-            query_tree_walker(query, redirect, (&raw const all).cast_mut().cast(), 0);
+            redirect(query.cast(), (&raw const all).cast_mut().cast());
         }
         next_hook::plan(PREVIOUS, query, text, allowed(options), params)
     }
@@ -214,7 +223,11 @@ unsafe extern "C-unwind" fn redirect(node: *mut pg_sys::Node, context: *mut c_vo
     // arguments and result as the server's.
     unsafe {
         match (*node).type_ {
-            NodeTag::T_Query => return query_tree_walker(node.cast(), redirect, context, 0),
+            NodeTag::T_Query => {
+                query_tree_walker(node.cast(), redirect, context, 0);
+                position_view::replace_sequences(node.cast());
+                return false;
+            }
             NodeTag::T_FuncExpr => {
                 let call = node.cast::<pg_sys::FuncExpr>();
                 let all = *context.cast::<bool>();
@@ -225,6 +238,7 @@ unsafe extern "C-unwind" fn redirect(node: *mut pg_sys::Node, context: *mut c_vo
                     pg_sys::F_PG_NOTIFY => notify::ours(),
                     pg_sys::F_SETVAL_REGCLASS_INT8 if all => our_setval(2),
                     pg_sys::F_SETVAL_REGCLASS_INT8_BOOL if all => our_setval(3),
+                    pg_sys::F_PG_SEQUENCE_LAST_VALUE => position_view::ours(),
                     _ if log_messages::is_writer((*call).funcid) => {
                         log_messages::ours((*call).funcid)
                     }

@@ -92,21 +92,44 @@ unsafe extern "C-unwind" fn visit(node: *mut pg_sys::Node, arg: *mut c_void) -> 
             return expression_tree_walker(node, visit, arg);
         }
         query_tree_walker(node.cast(), visit, arg, 0);
-        replace(node.cast());
+        replace_catalog(node.cast());
     }
     false
 }
 
-/// Replaces the catalog where a query reads it; what changes or locks its rows means the real one.
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query) {
+unsafe extern "C-unwind" fn replace_catalog(query: *mut pg_sys::Query) {
+    // SAFETY: a query that is being planned; its range table is a list of entries.
+    unsafe {
+        replace(
+            query,
+            |entry| entry.relid.to_u32() == CATALOG || is_dumped(entry),
+            |read| shown(read),
+        );
+        for entry in parse::elements::<pg_sys::RangeTblEntry>((*query).rtable) {
+            if (*entry).rtekind == pg_sys::RTEKind::RTE_FUNCTION && pg_dump::is_reading() {
+                redirect((*entry).functions);
+            }
+        }
+    }
+}
+
+/// Replaces relations where a query reads them; what changes or locks rows means the real one.
+///
+/// # Safety
+/// It is being planned, and what is `shown` has their columns.
+pub(super) unsafe fn replace(
+    query: *mut pg_sys::Query,
+    is_meant: impl Fn(&pg_sys::RangeTblEntry) -> bool,
+    shown: impl Fn(Checked) -> Option<*mut pg_sys::Query>,
+) {
     // SAFETY: a query's range table is a list of entries.
     unsafe {
         let entries = parse::elements::<pg_sys::RangeTblEntry>((*query).rtable);
         for (i, entry) in entries.into_iter().enumerate() {
             let number = i as c_int + 1;
             if (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION
-                && ((*entry).relid.to_u32() == CATALOG || is_dumped(entry))
+                && is_meant(&*entry)
                 && (*query).resultRelation != number
                 && (*query).rowMarks.is_null()
                 && !wants_system_columns(query, number)
@@ -121,9 +144,6 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query) {
                 (*entry).tablesample = core::ptr::null_mut();
                 (*entry).inh = false;
                 compat::check_nothing(entry);
-            }
-            if (*entry).rtekind == pg_sys::RTEKind::RTE_FUNCTION && pg_dump::is_reading() {
-                redirect((*entry).functions);
             }
         }
     }
@@ -176,7 +196,7 @@ unsafe fn shown(read: Checked) -> Option<*mut pg_sys::Query> {
 }
 
 /// A query of our own, ready to be planned.
-unsafe fn analyzed(text: &core::ffi::CStr) -> Option<*mut pg_sys::Query> {
+pub(super) unsafe fn analyzed(text: &core::ffi::CStr) -> Option<*mut pg_sys::Query> {
     // SAFETY: inside a transaction, in which a query is being planned.
     unsafe {
         let raw = parse::parse_one(text)?;

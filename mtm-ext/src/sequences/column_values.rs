@@ -37,7 +37,7 @@ pub(super) fn go_behind(sequences: &[pg_sys::Oid]) {
     let Some(alone) = NodeId::new(1).and_then(|one| Share::new(one, 1)) else { return };
     for (relid, last) in last_values(sequences, definition) {
         let all = definition(relid);
-        last_value::advance(relid, |at| all.beyond(alone, at, last));
+        last_value::advance(relid, |at| all.beyond(alone, at.own, last).into());
     }
 }
 

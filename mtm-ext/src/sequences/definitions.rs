@@ -105,19 +105,17 @@ struct Row {
 /// What we wrote about the sequence. Not by a query: to plan one takes longer than to make a sequence.
 pub(super) fn recorded(relid: pg_sys::Oid) -> Option<Record> {
     let mut found = None;
-    // SAFETY: inside a transaction. The list has this layout, without NULL, and its first column is the index's. The
-    // snapshot is the one that a query would take, and is given back.
+    // SAFETY: inside a transaction. The list has this layout, without NULL, and its first column is the index's. It is
+    // read as the catalog is that goes with it, whatever the transaction's snapshot.
     unsafe {
         pg_sys::CommandCounterIncrement();
         let schema = pg_sys::get_namespace_oid(c"mtm".as_ptr(), false);
         let [list, index] = [c"sequence_definitions", c"sequence_definitions_pkey"]
             .map(|name| pg_sys::get_relname_relid(name.as_ptr(), schema));
-        let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetTransactionSnapshot());
-        catalog::scan(list, Some(index), [(1, relid)], snapshot, |row| {
+        catalog::scan(list, Some(index), [(1, relid)], core::ptr::null_mut(), |row| {
             found = Some(*pg_sys::GETSTRUCT(row).cast::<Row>());
             true
         });
-        pg_sys::UnregisterSnapshot(snapshot);
     }
     let Row { node, stride, start, increment, min, max, cycle, .. } = found?;
     let share = Share::new(NodeId::new(u8::try_from(node).ok()?)?, u8::try_from(stride).ok()?)?;

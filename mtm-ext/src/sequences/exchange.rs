@@ -4,7 +4,7 @@
 use super::definitions::definition_if_there;
 use super::{
     Superuser, alter_classes, definition, ereport_spi, is_permanent_sequence, is_whole, last_value,
-    lock, recorded, set, share, shares_cycle,
+    lock, recorded, row, set, share, shares_cycle,
 };
 use crate::ddl::{emit_about, known_from_library, makes_no_table, replays};
 use crate::locks::proxies;
@@ -12,10 +12,10 @@ use crate::pg::catalog::{self, Known, names, qualified_name};
 use crate::pg::conn::ConnError;
 use crate::pg::encoding::as_utf8;
 use crate::pg::spi::Spi;
-use crate::pg::{compat, parse, rights, session, shmem};
+use crate::pg::{compat, parse, rights, session, shmem, xact};
 use crate::report;
 use crate::transaction::peer_sessions;
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use core::sync::atomic::Ordering;
 use mtm_core::NodeId;
 use mtm_core::sequence::{Definition, Position};
@@ -159,7 +159,7 @@ pub(crate) fn pass(schema: &[u8], name: &[u8], last: i64) {
     let is_free =
         || unsafe { pg_sys::ConditionalLockRelationOid(relid, pg_sys::RowExclusiveLock as i32) };
     if share().is_some() && !own.cycle && (is_free() || proxies::have(relid)) {
-        last_value::advance(relid, |at| own.passing(at, last));
+        last_value::advance(relid, |at| at.passing(&own, last));
     }
 }
 
@@ -189,9 +189,15 @@ pub(crate) fn apply_floor(schema: &[u8], name: &[u8], last: i64) {
 fn raise(relid: pg_sys::Oid, user: &Definition, last: i64) {
     let Some(share) = share() else { return };
     let is_whole = is_whole(user) && !shares_cycle(relid);
-    last_value::advance(relid, |at| match is_whole {
-        true => user.apart(share, Position { last, called: true }),
-        false => user.beyond(share, at, last),
+    let whole = Position { last, called: true };
+    last_value::advance(relid, |at| match user.beyond(share, at.own, last) {
+        _ if is_whole => user.apart(share, whole).into(),
+        own if own == at.own
+            && !(at.whole().called && user.later(at.whole().last, last) == last) =>
+        {
+            at
+        }
+        own => row(user, own, whole),
     });
 }
 
@@ -207,13 +213,35 @@ thread_local! {
     static TOLD: RefCell<BTreeMap<u32, Told>> = const { RefCell::new(BTreeMap::new()) };
     /// Of which the present one tells them.
     static TELLS: RefCell<Vec<(u32, Told)>> = const { RefCell::new(Vec::new()) };
+    /// The most that the present one is known to do with sequences.
+    static USE: Cell<Option<Use>> = const { Cell::new(None) };
+}
+
+/// Both take the same lock.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Use {
+    Reads,
+    Draws,
+}
+
+/// The server prepares the call of a function.
+pub(crate) fn function_prepared(function: pg_sys::Oid) {
+    let now = match function.to_u32() {
+        pg_sys::F_NEXTVAL => Use::Draws,
+        pg_sys::F_CURRVAL | pg_sys::F_LASTVAL | pg_sys::F_PG_SEQUENCE_LAST_VALUE => Use::Reads,
+        _ => return,
+    };
+    USE.set(USE.get().max(Some(now)));
 }
 
 /// The peers leave out what is below the values this transaction took: `all` with `monotonic_sequences`,
 /// otherwise what lies in earlier blocks ([`Blocks`]). Returns whether there was anything to say.
 pub(crate) fn announce_used(all: bool) -> bool {
+    if USE.get() == Some(Use::Reads) && xact::full_xid().is_none() {
+        return false;
+    }
     let mut said = false;
-    for relid in crate::pg::xact::row_locked_relations() {
+    for relid in xact::row_locked_relations() {
         if share().is_none() || !is_permanent_sequence(relid) {
             continue;
         }
@@ -243,6 +271,7 @@ fn news(relid: pg_sys::Oid, own: &Definition, last: i64) -> Option<i64> {
 
 /// The transaction has ended. The others know what it has told them only if it is committed.
 pub(crate) fn transaction_ended(committed: bool) {
+    USE.set(None);
     let told = TELLS.take();
     if committed && !told.is_empty() {
         TOLD.with_borrow_mut(|all| {
@@ -406,7 +435,7 @@ pub(crate) fn like_identity(sources: &[pg_sys::Oid], table: pg_sys::Oid) {
                 continue;
             };
             let first = Position { last: record.user.start, called: false };
-            super::alter(to, &record.user, Some(first));
+            super::alter(to, &record.user, Some(first.into()));
         }
     }
 }

@@ -8,6 +8,7 @@
 use crate::pg::{compat, shmem};
 use core::sync::atomic::Ordering;
 use mtm_core::sequence::Position;
+use mtm_node::sequence_row::SequenceRow;
 use pgrx::pg_sys;
 
 /// `XLOG_SEQ_LOG`.
@@ -44,9 +45,13 @@ impl Page {
         unsafe { self.tuple.cast::<u8>().add(usize::from((*self.tuple).t_hoff)).cast() }
     }
 
-    fn position(&self) -> Position {
+    fn row(&self) -> SequenceRow {
         // SAFETY: the page is locked.
-        unsafe { Position { last: (*self.data()).last_value, called: (*self.data()).is_called } }
+        let data = unsafe { &*self.data() };
+        SequenceRow::decode(
+            Position { last: data.last_value, called: data.is_called },
+            data.log_count,
+        )
     }
 
     fn unlock(self) {
@@ -58,14 +63,14 @@ impl Page {
     }
 
     /// Writes a position to the page and into the log.
-    fn write(&self, to: Position) {
+    fn write(&self, to: SequenceRow) {
         // SAFETY: the steps of `setval`, in its order, with the page locked exclusively: inside the
         // critical section nothing can fail but writing the log, which is a PANIC there as well.
         unsafe {
             pg_sys::CritSectionCount += 1;
-            (*self.data()).last_value = to.last;
-            (*self.data()).is_called = to.called;
-            (*self.data()).log_count = 0;
+            (*self.data()).last_value = to.own.last;
+            (*self.data()).is_called = to.own.called;
+            (*self.data()).log_count = to.log_count();
             pg_sys::MarkBufferDirty(self.buffer);
             let class = (*self.relation).rd_rel;
             if (*class).relpersistence == pg_sys::RELPERSISTENCE_PERMANENT as i8 {
@@ -84,12 +89,17 @@ impl Page {
     }
 }
 
-/// Where the sequence stands at this moment.
+/// Where the sequence as a whole stands at this moment, as far as this node knows.
 pub(super) fn read(relid: pg_sys::Oid) -> Position {
+    row(relid).whole()
+}
+
+/// The same, with where this node goes on.
+pub(super) fn row(relid: pg_sys::Oid) -> SequenceRow {
     let page = Page::lock(relid, pg_sys::BUFFER_LOCK_SHARE);
-    let at = page.position();
+    let row = page.row();
     page.unlock();
-    at
+    row
 }
 
 /// Is another one whenever a sequence may have gone back: RESTART gives it a new file, and `setval` is counted.
@@ -105,16 +115,22 @@ pub(super) fn lap(relid: pg_sys::Oid) -> Lap {
 }
 
 /// Moves the sequence to where `to` says; nobody takes a value meanwhile. `to` must not fail.
-pub(super) fn advance(relid: pg_sys::Oid, to: impl FnOnce(Position) -> Position) {
+pub(super) fn advance(relid: pg_sys::Oid, to: impl FnOnce(SequenceRow) -> SequenceRow) {
     // SAFETY: a transaction that moves a sequence has a number, so that its end is logged.
     unsafe { pg_sys::GetTopTransactionId() };
     let page = Page::lock(relid, pg_sys::BUFFER_LOCK_EXCLUSIVE);
-    let at = page.position();
+    let at = page.row();
     let to = to(at);
     if to != at {
         page.write(to);
     }
     page.unlock();
+}
+
+/// The same, perhaps back.
+pub(super) fn set(relid: pg_sys::Oid, to: impl FnOnce(SequenceRow) -> SequenceRow) {
+    advance(relid, to);
+    shmem::header().sequences_set.fetch_add(1, Ordering::AcqRel);
 }
 
 /// The row of a sequence, which has no binding.

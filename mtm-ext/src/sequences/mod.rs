@@ -14,28 +14,27 @@ mod definitions;
 mod exchange;
 mod last_value;
 mod pg_dump;
+pub(crate) mod position_view;
+mod setval;
 
 use crate::pg::spi::Spi;
 pub(crate) use catalog_view::init;
 pub(crate) use definitions::options_as_text;
 use definitions::{Record, definition, recorded};
 pub(crate) use exchange::{
-    announce_used, apply_floor, before_alter, continue_behind, floors, identity_changes,
-    identity_sources, like_identity, pass, position_as_text, refuse_native_setval,
-    transaction_ended,
+    announce_used, apply_floor, before_alter, continue_behind, floors, function_prepared,
+    identity_changes, identity_sources, like_identity, pass, position_as_text,
+    refuse_native_setval, transaction_ended,
 };
 
-use crate::ddl::{
-    Touched, emit_about, emit_about_new, mark_replicable, publications, replicates, share, unnoted,
-};
-use crate::guc;
+use crate::ddl::{Touched, emit_about_new, publications, share, unnoted};
 use crate::pg::catalog::{names, qualified_name};
 use crate::pg::{compat, parse, session, shmem};
-use crate::transaction::writes_past_cluster;
 use core::sync::atomic::Ordering;
 use mtm_core::sequence::{Definition, Position, Share, TooNarrow};
 use mtm_logrep::ddl::Message;
 use mtm_node::protocol::Protocol;
+use mtm_node::sequence_row::SequenceRow;
 use pgrx::datum::DatumWithOid;
 use pgrx::pg_sys;
 use pgrx::{PgSqlErrorCode, ereport};
@@ -89,6 +88,11 @@ fn position(user: &Definition, share: Share, at: Position) -> Position {
         true => user.apart(share, at),
         false => user.position(share, at),
     }
+}
+
+/// The row of a node that goes on at `own` for that. A cycle has no last value of all.
+fn row(user: &Definition, own: Position, whole: Position) -> SequenceRow {
+    if user.cycle { own.into() } else { SequenceRow::new(own, whole) }
 }
 
 /// While this exists, the current user is the bootstrap superuser, and names and operators are the
@@ -163,7 +167,10 @@ pub(crate) fn restore_all() {
     let _superuser = Superuser::begin();
     let mut all = listed("SELECT sequence FROM mtm.sequence_definitions");
     all.retain(|relid| is_permanent_sequence(*relid));
-    all.iter().for_each(|relid| restore(*relid));
+    for relid in &all {
+        restore(*relid);
+        last_value::advance(*relid, |at| at.whole().into());
+    }
     column_values::go_behind(&all);
 }
 
@@ -219,12 +226,13 @@ fn restore(relid: pg_sys::Oid) {
     let Some(record) = recorded(relid) else { return };
     let catalog = definition(relid);
     if record.is_in(&catalog) || record.was_in(&catalog) {
-        let at = last_value::read(relid);
-        let whole = match record.was_in(&catalog) {
+        let at = last_value::row(relid);
+        // The server checks new limits against this node's own position, and may drop what is noted beside that.
+        let to = match record.was_in(&catalog) {
             true => at,
-            false => record.user.together(record.share, at),
+            false => record.user.together(record.share, at.own).into(),
         };
-        alter(relid, &record.user, (whole != at).then_some(whole));
+        alter(relid, &record.user, (to != at.own.into()).then_some(to));
     }
     forget(relid);
 }
@@ -238,7 +246,8 @@ fn adjust(relid: pg_sys::Oid, share: Share) -> Option<Position> {
     if !is_permanent_sequence(relid) || !lock(relid) {
         return None;
     }
-    let (catalog, at, record) = (definition(relid), last_value::read(relid), recorded(relid));
+    let (catalog, before, record) = (definition(relid), last_value::row(relid), recorded(relid));
+    let at = before.whole();
     let user = match record {
         Some(record) if record.is_in(&catalog) || record.was_in(&catalog) => record.user,
         _ => catalog,
@@ -247,13 +256,13 @@ fn adjust(relid: pg_sys::Oid, share: Share) -> Option<Position> {
     // In a short cycle the nodes are apart already if the record is in force.
     let is_there = is_whole(&user)
         && record.is_some_and(|record| record.share == share && record.is_in(&catalog));
-    let to = if is_there { at } else { position(&user, share, at) };
+    let to = if is_there { before } else { row(&user, position(&user, share, at), at) };
     if record.is_none() && !at.called && is_new_and_logged(relid) {
         // ALTER SEQUENCE would give it a second file, and the commit would have to remove the first.
         definitions::overwrite(relid, &mine);
         last_value::advance(relid, |_| to);
-    } else if mine != catalog || to != at {
-        alter(relid, &mine, (to != at).then_some(to));
+    } else if mine != catalog || to != before {
+        alter(relid, &mine, (to != before.own.into()).then_some(to));
     }
     if record != Some(Record { user, share }) {
         if record.is_some() {
@@ -330,90 +339,25 @@ unsafe fn alter_classes(old: &Definition, options: *mut pg_sys::List) -> Option<
 
 /// Sets the position of this node so that the sequence as a whole stands at `at`.
 fn set(relid: pg_sys::Oid, at: Position) {
-    let user = recorded(relid).map_or_else(|| definition(relid), |record| record.user);
-    let to = match share() {
-        Some(share) if shares_cycle(relid) => user.position(share, at),
-        Some(share) => position(&user, share, at),
-        None => at,
-    };
+    let to = own_rows(relid)(at);
     // Not by `setval`, which would also be what currval() returns.
-    last_value::advance(relid, |_| to);
-    shmem::header().sequences_set.fetch_add(1, Ordering::AcqRel);
+    last_value::set(relid, |_| to);
 }
 
-fn native_setval(relid: pg_sys::Oid, to: Position) {
-    let args = [relid.into(), to.last.into(), to.called.into()];
-    // SAFETY: the server's function with its three arguments, none NULL; it returns a bigint.
-    unsafe {
-        pgrx::direct_function_call::<i64>(pg_sys::setval3_oid, &args.map(Some::<pg_sys::Datum>))
-    };
-}
-
-/// What `setval()` is directed to.
-#[pgrx::pg_extern(name = "setval")]
-fn mtm_setval2(sequence: pg_sys::Oid, value: i64) -> i64 {
-    crate::pg::rights::require_call(pg_sys::F_SETVAL_REGCLASS_INT8.into());
-    setval(sequence, Position { last: value, called: true })
-}
-
-/// What `setval()` with three arguments is directed to.
-#[pgrx::pg_extern(name = "setval")]
-fn mtm_setval3(sequence: pg_sys::Oid, value: i64, is_called: bool) -> i64 {
-    crate::pg::rights::require_call(pg_sys::F_SETVAL_REGCLASS_INT8_BOOL.into());
-    setval(sequence, Position { last: value, called: is_called })
-}
-
-fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
-    if writes_past_cluster::is_past() && is_permanent_sequence(sequence) {
-        crate::ddl::watched::refuse_in_repair("the position of a sequence");
-        writes_past_cluster::writes();
-    }
-    crate::ddl::watched::check_setval();
-    let is_shared = replicates() && is_permanent_sequence(sequence);
-    let used = if is_shared { moves_on(sequence, at) } else { None };
-    // Checks permission and limits, and sets what currval() returns.
-    native_setval(sequence, within_catalog(sequence, at));
-    if is_shared {
-        let _superuser = Superuser::begin();
-        set(sequence, at);
-        match used {
-            Some(last) => {
-                let (schema, name) = names(sequence);
-                emit_about(sequence, &Message::Floor { schema, name, last, strict: false });
-            }
-            None => emit_about(sequence, &standing_at(sequence, at)),
-        }
-        mark_replicable();
-    }
-    at.last
-}
-
-/// With `monotonic_sequences`: the last value used, if `setval()` moves the sequence on. Open transactions of other nodes
-/// may have drawn values behind that, which this node cannot know of, so nobody is set back.
-fn moves_on(sequence: pg_sys::Oid, to: Position) -> Option<i64> {
-    let own = definition(sequence);
-    if !guc::MONOTONIC_SEQUENCES.get() || own.cycle {
-        return None;
-    }
-    let at = last_value::read(sequence);
-    (own.later(to.last, at.last) == to.last).then(|| own.used_up_to(to)).flatten()
-}
-
-/// The node's part of a long cycle begins a few values behind the user's: those may be set as well.
-fn within_catalog(sequence: pg_sys::Oid, at: Position) -> Position {
-    if !is_permanent_sequence(sequence) {
-        return at;
-    }
-    let catalog = definition(sequence);
-    if !catalog.cycle || (catalog.min..=catalog.max).contains(&at.last) {
-        return at;
-    }
+/// This node's row for each position of the sequence as a whole.
+fn own_rows(relid: pg_sys::Oid) -> impl Fn(Position) -> SequenceRow {
+    // SAFETY: the lock that `nextval` takes, which keeps the definition as it is.
+    unsafe { pg_sys::LockRelationOid(relid, pg_sys::RowExclusiveLock as i32) };
     let _superuser = Superuser::begin();
-    match recorded(sequence) {
-        Some(Record { user, .. }) if (user.min..=user.max).contains(&at.last) => {
-            Position { last: at.last.clamp(catalog.min, catalog.max), ..at }
-        }
-        _ => at,
+    let user = recorded(relid).map_or_else(|| definition(relid), |record| record.user);
+    let share = share().map(|share| (share, shares_cycle(relid)));
+    move |at| {
+        let own = match share {
+            Some((share, true)) => user.position(share, at),
+            Some((share, false)) => position(&user, share, at),
+            None => at,
+        };
+        row(&user, own, at)
     }
 }
 
@@ -450,7 +394,7 @@ fn lock(relid: pg_sys::Oid) -> bool {
 }
 
 /// Writes a definition, and a position if given, into catalog and sequence.
-fn alter(relid: pg_sys::Oid, to: &Definition, at: Option<Position>) {
+fn alter(relid: pg_sys::Oid, to: &Definition, at: Option<SequenceRow>) {
     let Definition { start, increment, min, max, .. } = to;
     let mut text = b"ALTER SEQUENCE ".to_vec();
     text.extend_from_slice(&qualified_name(relid));
@@ -458,7 +402,7 @@ fn alter(relid: pg_sys::Oid, to: &Definition, at: Option<Position>) {
         format!(" INCREMENT BY {increment} MINVALUE {min} MAXVALUE {max} START WITH {start}");
     text.extend_from_slice(options.as_bytes());
     if let Some(at) = at {
-        text.extend_from_slice(format!(" RESTART WITH {}", at.last).as_bytes());
+        text.extend_from_slice(format!(" RESTART WITH {}", at.own.last).as_bytes());
     }
     let text = parse::c_text(&text);
     // SAFETY: the text outlives the tree, which is one ALTER SEQUENCE; the statement is not
@@ -475,7 +419,7 @@ fn alter(relid: pg_sys::Oid, to: &Definition, at: Option<Position>) {
         pg_sys::free_parsestate(pstate);
         pg_sys::CommandCounterIncrement();
     }
-    if let Some(at) = at.filter(|at| at.called) {
+    if let Some(at) = at.filter(|at| at.whole().called) {
         last_value::advance(relid, |_| at);
     }
 }

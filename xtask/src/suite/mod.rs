@@ -58,6 +58,7 @@ mod large;
 mod large_objects;
 mod large_stream;
 mod last_moment;
+mod last_values;
 mod leaving;
 mod like_plain;
 pub(crate) mod load;
@@ -236,6 +237,7 @@ const GROUPS: &[&[Check]] = &[
     maintenance::CHECKS,
     direct_changes::CHECKS,
     sequences::CHECKS,
+    last_values::CHECKS,
     shares::CHECKS,
     definitions::CHECKS,
     conflicts::CHECKS,

@@ -1,0 +1,97 @@
+//! `setval()` for all nodes.
+
+use super::definitions::{Record, definition, recorded};
+use super::{Superuser, is_permanent_sequence, last_value, own_rows, standing_at};
+use crate::ddl::{emit_about, mark_replicable, replicates};
+use crate::guc;
+use crate::pg::catalog::names;
+use crate::pg::xact;
+use crate::transaction::writes_past_cluster;
+use mtm_core::sequence::Position;
+use mtm_logrep::ddl::Message;
+use pgrx::pg_sys;
+
+/// Checks permission and limits, and sets what `currval()` returns.
+fn native_setval(relid: pg_sys::Oid, to: Position) {
+    let args = [relid.into(), to.last.into(), to.called.into()];
+    // SAFETY: the server's function with its three arguments, none NULL; it returns a bigint.
+    unsafe {
+        pgrx::direct_function_call::<i64>(pg_sys::setval3_oid, &args.map(Some::<pg_sys::Datum>))
+    };
+}
+
+/// What `setval()` is directed to.
+#[pgrx::pg_extern(name = "setval")]
+fn mtm_setval2(sequence: pg_sys::Oid, value: i64) -> i64 {
+    crate::pg::rights::require_call(pg_sys::F_SETVAL_REGCLASS_INT8.into());
+    setval(sequence, Position { last: value, called: true })
+}
+
+/// What `setval()` with three arguments is directed to.
+#[pgrx::pg_extern(name = "setval")]
+fn mtm_setval3(sequence: pg_sys::Oid, value: i64, is_called: bool) -> i64 {
+    crate::pg::rights::require_call(pg_sys::F_SETVAL_REGCLASS_INT8_BOOL.into());
+    setval(sequence, Position { last: value, called: is_called })
+}
+
+fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
+    if writes_past_cluster::is_past() && is_permanent_sequence(sequence) {
+        crate::ddl::watched::refuse_in_repair("the position of a sequence");
+        writes_past_cluster::writes();
+    }
+    crate::ddl::watched::check_setval();
+    if replicates() && is_permanent_sequence(sequence) {
+        set_everywhere(sequence, at);
+    } else {
+        native_setval(sequence, within_catalog(sequence, at));
+    }
+    at.last
+}
+
+fn set_everywhere(sequence: pg_sys::Oid, mut at: Position) {
+    let before = last_value::row(sequence);
+    let (row_for, own) = (own_rows(sequence), definition(sequence));
+    // Open transactions of other nodes may have drawn values that this node cannot know of, so nobody is set back.
+    let moves_on = guc::MONOTONIC_SEQUENCES.get()
+        && !own.cycle
+        && before.is_reached(&own, at, row_for(at).own);
+    let stored = within_catalog(sequence, at);
+    // Between these two steps the node may stand in another one's share: nothing must keep it there.
+    xact::hold_interrupts();
+    native_setval(sequence, stored);
+    last_value::set(sequence, |now| {
+        // All go behind what others have drawn from there.
+        if now.whole() != stored {
+            at = now.whole();
+        }
+        row_for(at)
+    });
+    xact::resume_interrupts();
+    let _superuser = Superuser::begin();
+    let (schema, name) = names(sequence);
+    let message = match own.used_up_to(at) {
+        Some(last) if moves_on => Message::Floor { schema, name, last, strict: false },
+        None if moves_on && !before.whole().called => return,
+        _ => standing_at(sequence, at),
+    };
+    emit_about(sequence, &message);
+    mark_replicable();
+}
+
+/// The node's part of a long cycle begins a few values behind the user's: those may be set as well.
+fn within_catalog(sequence: pg_sys::Oid, at: Position) -> Position {
+    if !is_permanent_sequence(sequence) {
+        return at;
+    }
+    let catalog = definition(sequence);
+    if !catalog.cycle || (catalog.min..=catalog.max).contains(&at.last) {
+        return at;
+    }
+    let _superuser = Superuser::begin();
+    match recorded(sequence) {
+        Some(Record { user, .. }) if (user.min..=user.max).contains(&at.last) => {
+            Position { last: at.last.clamp(catalog.min, catalog.max), ..at }
+        }
+        _ => at,
+    }
+}

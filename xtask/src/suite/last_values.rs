@@ -1,0 +1,141 @@
+//! Every node tells how far a sequence is as one server would, and `setval()` hands out no value twice that it would not
+//! there. Each check passes there, too (`--plain`).
+
+use super::arena::Arena;
+use super::checks;
+use super::on_the_side::owner;
+use super::value_waits::fails;
+use crate::session::Session;
+use anyhow::{Result, ensure};
+
+checks!("last_values":
+    all_nodes_show_the_last_one,
+    only_to_who_may_see_it,
+    setting_it_to_the_last_row_sets_nobody_back,
+    setting_it_forward_beside_who_draws,
+    setting_an_unused_one_sets_nobody_back,
+    setting_it_with_an_old_snapshot,
+    the_next_value_may_become_the_least,
+    reading_it_is_no_write,
+);
+
+fn session(a: &Arena, node: usize) -> Result<Session> {
+    let session = a.on(node)?;
+    session.run("SET multimaster.monotonic_sequences = on")?;
+    Ok(session)
+}
+
+fn expect_last(a: &Arena, last: &str) -> Result<()> {
+    a.expect("SELECT last_value FROM pg_sequences WHERE sequencename = 'lv_shown'", last)?;
+    a.expect("SELECT last_value FROM lv_shown WHERE is_called AND log_cnt >= 0", last)?;
+    a.expect("WITH s AS MATERIALIZED (TABLE lv_shown) SELECT (SELECT last_value FROM s)", last)
+}
+
+fn all_nodes_show_the_last_one(a: &Arena) -> Result<()> {
+    for step in [1, 50, -1] {
+        a.run(1, &format!("CREATE SEQUENCE lv_shown INCREMENT {step}"))?;
+        a.expect(
+            "SELECT is_called, pg_sequence_last_value('lv_shown') IS NULL FROM lv_shown",
+            "f,t",
+        )?;
+        for node in [1, 2, 2, 1, 3] {
+            expect_last(a, &session(a, node)?.one("SELECT nextval('lv_shown')")?)?;
+        }
+        for to in [1001 * step, 99 * step] {
+            session(a, 1)?.run(&format!("SELECT setval('lv_shown', {to})"))?;
+            expect_last(a, &to.to_string())?;
+            a.run(2, "ALTER SEQUENCE lv_shown OWNED BY NONE")?;
+            expect_last(a, &to.to_string())?;
+        }
+        a.run(3, "ALTER SEQUENCE lv_shown RESTART")?;
+        a.expect("SELECT is_called FROM lv_shown", "f")?;
+        a.run(1, "DROP SEQUENCE lv_shown")?;
+    }
+    Ok(())
+}
+
+fn only_to_who_may_see_it(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE SEQUENCE lv_secret; SELECT setval('lv_secret', 50); CREATE VIEW lv_told AS TABLE lv_secret;
+         GRANT SELECT ON lv_told TO PUBLIC",
+    )?;
+    let stranger = owner(a, "lv_stranger")?;
+    fails(&stranger, "TABLE public.lv_secret", "42501")?;
+    let asked = stranger.one("SELECT pg_sequence_last_value('public.lv_secret') IS NULL");
+    ensure!(!asked.is_ok_and(|is_null| is_null == "f"), "he is told the value");
+    ensure!(stranger.one("SELECT last_value FROM public.lv_told")? == "50", "through a view");
+    Ok(())
+}
+
+fn setting_it_to_the_last_row_sets_nobody_back(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE lv_rows(id serial PRIMARY KEY)")?;
+    let (one, three, add) = (session(a, 1)?, session(a, 3)?, "INSERT INTO lv_rows DEFAULT VALUES");
+    one.run(add)?;
+    for to in ["max(id)", "max(id) + 1, false"] {
+        three.run(&format!("BEGIN; SELECT setval('lv_rows_id_seq', {to}) FROM lv_rows"))?;
+        one.run(add)?;
+        three.run("COMMIT")?;
+        one.run(add)?;
+    }
+    Ok(())
+}
+
+fn setting_it_forward_beside_who_draws(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE lv_busy")?;
+    let (setter, drawer) = (session(a, 1)?, session(a, 1)?);
+    let set =
+        "SELECT count(setval('lv_busy', g * 30000000::bigint + 1)) FROM generate_series(1, 3000) g";
+    let draw =
+        "SELECT count(*) - count(DISTINCT nextval('lv_busy')) FROM generate_series(1, 500000)";
+    let (set, twice) = Arena::both(|| setter.run(set), || drawer.one(draw));
+    let (_, twice) = (set?, twice?);
+    ensure!(twice == "0", "{twice} values came twice");
+    Ok(())
+}
+
+fn setting_an_unused_one_sets_nobody_back(a: &Arena) -> Result<()> {
+    let (two, three, draw) = (session(a, 2)?, session(a, 3)?, "SELECT nextval('lv_new')");
+    for to in ["1, false", "1"] {
+        a.run(1, "DROP SEQUENCE IF EXISTS lv_new; CREATE SEQUENCE lv_new")?;
+        three.run(&format!("BEGIN; SELECT setval('lv_new', {to})"))?;
+        two.run("BEGIN")?;
+        let first = two.one(draw)?;
+        three.run("COMMIT")?;
+        ensure!(two.one(draw)? != first, "{first} comes twice after {to}");
+        two.run("COMMIT")?;
+    }
+    Ok(())
+}
+
+fn setting_it_with_an_old_snapshot(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE lv_old")?;
+    let two = session(a, 2)?;
+    two.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")?;
+    a.run(1, "ALTER SEQUENCE lv_old INCREMENT 2")?;
+    two.run("SELECT setval('lv_old', 999); COMMIT; BEGIN")?;
+    let draw = "SELECT nextval('lv_old')";
+    let first = two.one(draw)?;
+    ensure!(a.ask(3, draw)? != first, "{first} comes twice");
+    Ok(())
+}
+
+fn the_next_value_may_become_the_least(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE lv_least")?;
+    session(a, 1)?.run("SELECT setval('lv_least', 1000, false)")?;
+    a.run(1, "ALTER SEQUENCE lv_least MINVALUE 1000 START 1000").map(drop)
+}
+
+/// A commit that tells other nodes of the sequence would move it there.
+fn reading_it_is_no_write(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE lv_read")?;
+    let (one, other) = (session(a, 1)?, || a.ask(2, "SELECT is_called FROM lv_read"));
+    one.run("BEGIN; SELECT nextval('lv_read'); ROLLBACK")?;
+    let before = other()?;
+    for sql in ["SELECT currval('lv_read')", "SELECT lastval()", "TABLE pg_sequences"] {
+        one.run(sql)?;
+        ensure!(other()? == before, "{sql} is committed on other nodes");
+    }
+    let last = one.one("SELECT greatest(nextval('lv_read'), lastval())")?;
+    a.expect("SELECT last_value FROM lv_read", &last)
+}

@@ -138,7 +138,7 @@ fn run(
             node.set_readers_wait(cluster::writes(Protocol::THIRD));
             let elects = matches!(input, Input::Generation(_));
             let were_online = elects && are_all_online(&node);
-            unseen.iter().for_each(|gid| node.waits_for_standby(gid));
+            unseen.iter().for_each(|gid| node.holds_back(gid));
             let step = node.step(now, input, &mut out);
             unseen.iter().for_each(|gid| node.begins_to_commit(gid));
             let now_online = elects && !were_online && are_all_online(&node);

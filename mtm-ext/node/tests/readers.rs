@@ -271,7 +271,7 @@ fn nobody_waits_for_a_commit_that_a_pause_holds_back() {
     assert_eq!(one.feed(question), [Effect::Send { to: NodeSet::only(node(2)), message }]);
     one.node().begins_to_commit(&gid);
     assert_eq!(one.feed(question), []);
-    one.node().waits_for_standby(&gid);
+    one.node().holds_back(&gid);
     assert_eq!(one.feed(question), [Effect::Send { to: NodeSet::only(node(2)), message }]);
 }
 

@@ -16,13 +16,14 @@ use crate::pg::{proc, wal, walwake, xact};
 use crate::transaction::prepared::Work;
 use crate::transaction::wal_records::LogRecord;
 use crate::transaction::{
-    commit_record, notify, other_databases, prepared_by_crash, snapshot, subscription_progress,
-    writes_past_cluster,
+    commit_record, foreign_data, group_record, notify, other_databases, prepared_by_crash,
+    snapshot, subscription_progress, writes_past_cluster,
 };
 use crate::user_two_phase;
 use crate::{cluster, guc, machine, pause};
 use core::cell::Cell;
 use mtm_core::{Gid, LocalXid, Lsn, NodeSet};
+use mtm_node::reach::Reach;
 use mtm_node::user::Operation;
 use mtm_node::{Effect, Input, Outcome, Rejection, Role};
 use mtm_paxos::commit::{CoordinatorState, Decree};
@@ -73,6 +74,10 @@ pub fn begins() -> Option<LocalXid> {
         subscription_progress::release();
         return None;
     };
+    if group_record::is_decoded_by_others() {
+        // They get commits in the order of this log, and its client may know of one that is only promised here.
+        super::readers::await_promised(Reach::ALL, &mut || (), None);
+    }
     subscription_progress::announce();
     xact::free_catalogs();
     Some(xid)
@@ -91,8 +96,11 @@ pub fn pre_commit(xid: LocalXid) {
     if notifies {
         xact::drop_notifications_if_full();
     }
-    if let Some(gid) = DECIDED.get() {
-        crate::transaction::foreign_data::commit_decided(gid);
+    if let Some(gid) = DECIDED.get().filter(|_| foreign_data::is_used()) {
+        // A foreign server may be this cluster, and wait for what is promised there.
+        shmem::node(|state| state.node().map(|mut node| node.holds_back(&gid)));
+        foreign_data::commit_decided(gid);
+        shmem::node(|state| state.node().map(|mut node| node.begins_to_commit(&gid)));
     }
     subscription_progress::release();
     commit_record::mark_commit_record(announced);

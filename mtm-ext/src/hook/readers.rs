@@ -5,6 +5,7 @@ use super::access;
 use crate::pg::callbacks::{About, IsSafe, Waited};
 use crate::pg::shmem::{self, Backend, NodeState};
 use crate::pg::{proc, session, xact};
+use crate::transaction::group_record;
 use crate::{identity, machine};
 use core::sync::atomic::Ordering;
 use mtm_core::{Gid, Instant, NodeSet};
@@ -86,28 +87,41 @@ pub fn await_promised(rows: Reach, take: &mut dyn FnMut(), is_safe: IsSafe<'_>) 
     }
 }
 
-/// Those of other nodes that this one has promised to commit.
-pub fn promised_schema_changes() -> Vec<Gid> {
+/// All that the origin of a transaction which has arrived may have seen, and is not committed here.
+fn causes() -> Vec<Awaited> {
+    let waited_for = identity::of_protocol(Protocol::THIRD);
+    let look = shmem::node(|state| look(state, Reach::ALL, waited_for));
+    look.awaited.into_iter().map(|(awaited, _)| awaited).collect()
+}
+
+/// Those of them that must be committed before it is applied. Schema changes: its rows need them, and so does who is to see
+/// these, whose statement is parsed before he can wait. All, if somebody gets commits in the order of this log.
+fn predecessors() -> Vec<Awaited> {
+    if group_record::is_decoded_by_others() {
+        return causes();
+    }
     let mut all = shmem::node(|state| {
         let mut all = state.node().map_or_else(Vec::new, |mut node| node.promised());
         all.retain(|gid| state.notes.get_mut(gid).is_some_and(|note| note.changes_schema));
         all
     });
     all.retain(|gid| identity::of_protocol(Protocol::THIRD).contains(gid.origin));
-    all
+    all.into_iter().map(Awaited::Named).collect()
 }
 
-/// Before a transaction is applied: it may have seen such a change. Its rows need that here, and so does whoever is to
-/// see them, whose statement is parsed before he can wait.
-pub fn await_schema_changes(gid: &Gid) {
-    wait_as_applier(gid, promised_schema_changes().into_iter().map(Awaited::Named).collect());
+/// Whether [`await_predecessors`] would wait.
+pub fn has_predecessors() -> bool {
+    !predecessors().is_empty()
 }
 
-/// Before something is read with a snapshot for a transaction that is applied: waits for all that it may have seen.
+/// Before a transaction is applied.
+pub fn await_predecessors(gid: &Gid) {
+    wait_as_applier(gid, predecessors());
+}
+
+/// Before something is read for it with a snapshot.
 pub fn await_causes(gid: &Gid) {
-    let waited_for = identity::of_protocol(Protocol::THIRD);
-    let look = shmem::node(|state| look(state, Reach::ALL, waited_for));
-    wait_as_applier(gid, look.awaited.into_iter().map(|(awaited, _)| awaited).collect());
+    wait_as_applier(gid, causes());
 }
 
 /// A cancel ends the wait, and is left to the caller.

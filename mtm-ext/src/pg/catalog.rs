@@ -282,6 +282,8 @@ pub(crate) fn qualified_name_if_there(relid: Oid) -> Option<Vec<u8>> {
 
 /// `pg_largeobject`, which has the pages. Its OID also stands for the class of large objects.
 pub const PAGES: Oid = Oid::from_u32(2613);
+/// `pg_largeobject_metadata`.
+pub const OBJECTS: Oid = Oid::from_u32(2995);
 
 /// Whether a column has a value that is kept beside the table.
 pub fn has_value(table: Oid, number: i16) -> bool {

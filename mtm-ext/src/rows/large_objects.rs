@@ -6,7 +6,7 @@
 //! transaction as messages, among those about schema changes.
 
 use crate::ddl::{self, watched};
-use crate::pg::catalog::PAGES;
+use crate::pg::catalog::{OBJECTS, PAGES};
 use crate::pg::rights::{self, User};
 use crate::pg::{catalog, compat, parse, session, shmem, wal, walscan, xact};
 use crate::transaction::wal_records::LogRecord;
@@ -21,8 +21,7 @@ use pgrx::pg_sys::{self, Oid};
 use pgrx::{PgSqlErrorCode, ereport, varlena};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// `pg_largeobject_metadata`, which has the objects, and its index by OID.
-const OBJECTS: Oid = Oid::from_u32(2995);
+/// The index of `pg_largeobject_metadata`.
 const OBJECTS_BY_OID: Oid = Oid::from_u32(2996);
 
 /// A message takes no more when it has so many bytes.

@@ -130,6 +130,8 @@ unsafe extern "C-unwind" fn before_first_row(desc: *mut pg_sys::QueryDesc) {
 fn may_read(function: pg_sys::Oid) -> bool {
     function.to_u32() >= pg_sys::FirstNormalObjectId
         || READERS.contains(&function.to_u32())
+        // For who restores to there.
+        || function.to_u32() == pg_sys::F_PG_CREATE_RESTORE_POINT
         || OF_LARGE_OBJECTS.contains(&function.to_u32())
 }
 
@@ -429,7 +431,10 @@ unsafe fn tables_of(plan: *const pg_sys::PlannedStmt) -> u64 {
         // It is listed once more for each place where it is read.
         let mut written = only_added_to(plan);
         let read = read.filter(|oid| written.take_if(|written| written == oid).is_none());
-        let of_users = read.filter(|oid| *oid >= pg_sys::FirstNormalObjectId);
+        let of_users = read.filter(|oid| {
+            *oid >= pg_sys::FirstNormalObjectId
+                || [catalog::PAGES, catalog::OBJECTS].contains(&(*oid).into())
+        });
         of_users.fold(0, |all, oid| all | Reach::table(oid))
     }
 }

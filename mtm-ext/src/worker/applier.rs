@@ -209,7 +209,7 @@ impl InPlace {
             return false;
         }
         let Ok((gid, rows @ Rows::Memory(bytes))) = spill::decode(task) else { return false };
-        if begins_with_statement(bytes) || !readers::promised_schema_changes().is_empty() {
+        if begins_with_statement(bytes) || readers::has_predecessors() {
             return false;
         }
         // What comes from here on is meant for this transaction.
@@ -300,7 +300,7 @@ fn perform(mine: &WorkerSlot, applier: &mut Applier, task: &[u8]) {
         proc::hold_cancel();
         return rows.remove();
     }
-    readers::await_schema_changes(&gid);
+    readers::await_predecessors(&gid);
     let outcome =
         trying_otherwise(|| apply(mine.origin, applier, &gid, rows, Some(crate::hook::apply_ddl)));
     proc::hold_cancel();

@@ -22,6 +22,9 @@ checks!("causes":
     a_remote_function_finds_the_rows,
     a_parent_that_only_a_query_finds,
     a_table_of_a_prepared_transaction,
+    the_list_of_large_objects,
+    a_restore_point_is_behind_it,
+    a_subscriber_gets_the_cause_first,
 );
 
 /// At most so long a process is stopped: well below the time after which its node is left out.
@@ -303,4 +306,39 @@ fn a_table_of_a_prepared_transaction(a: &Arena) -> Result<()> {
         drop(stands_still);
         cause.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map(drop)
     })
+}
+
+fn the_list_of_large_objects(a: &Arena) -> Result<()> {
+    let count = "SELECT count(*) FROM pg_largeobject_metadata";
+    with_commit_behind(a, "SELECT lo_create(0)", || {
+        ensure!(a.ask(2, count)? == a.ask(3, count)?, "node 3 lacks it");
+        Ok(())
+    })
+}
+
+fn a_restore_point_is_behind_it(a: &Arena) -> Result<()> {
+    with_commit_behind(a, "", || {
+        a.run(3, "SELECT pg_create_restore_point('ca')")?;
+        ensure!(a.run(3, "TABLE pg_prepared_xacts")?.is_empty(), "the commit comes after it");
+        Ok(())
+    })
+}
+
+fn a_subscriber_gets_the_cause_first(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE ca_events(id int PRIMARY KEY)")?;
+    let reader = a.on(3)?;
+    reader
+        .run("SELECT pg_create_logical_replication_slot('suite_causes', 'test_decoding', true)")?;
+    let add = |id| format!("INSERT INTO ca_events VALUES ({id})");
+    for (node, id) in [(2, 1), (3, 3)] {
+        with_commit_behind(a, &add(id), || a.run(node, &add(id + 1)).map(drop))?;
+    }
+    // Decoding reads what is durable.
+    reader.run("TABLE ca_events; CHECKPOINT")?;
+    let events = reader.run(
+        "SELECT right(encode(data, 'escape'), 1) FROM pg_logical_slot_get_binary_changes('suite_causes', NULL, NULL)
+         WHERE data LIKE 'table public.ca_events%'",
+    )?;
+    ensure!(flat(&events) == "1;2;3;4", "the order is {}", flat(&events));
+    Ok(())
 }

@@ -18,6 +18,7 @@ checks!("last_moment":
     notifications_arrive_once,
     deferred_triggers_and_held_cursors,
     a_foreign_server_commits_after_the_decision,
+    a_foreign_server_that_is_the_cluster,
     a_foreign_server_that_fails_is_named,
     a_foreign_server_is_alone_in_the_transaction,
     a_client_that_goes_while_a_foreign_server_commits,
@@ -117,6 +118,20 @@ fn far_table(a: &Arena, name: &str, columns: &str) -> Result<Session> {
     far.run(&format!("CREATE TABLE {name}({columns})"))?;
     a.run(1, &format!("CREATE FOREIGN TABLE {name}(t text) SERVER l_far"))?;
     Ok(far)
+}
+
+/// Peers must not wait with the inner transaction for the outer one, which is decided and waits for it.
+fn a_foreign_server_that_is_the_cluster(a: &Arena) -> Result<()> {
+    let tables = format!(
+        "CREATE EXTENSION IF NOT EXISTS postgres_fdw; CREATE TABLE l_near(id int PRIMARY KEY);
+         CREATE SERVER l_loop FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '{}', dbname '{DATABASE}');
+         CREATE USER MAPPING FOR PUBLIC SERVER l_loop OPTIONS (user 'mtm');
+         CREATE FOREIGN TABLE l_loop(id int) SERVER l_loop OPTIONS (table_name 'l_near')",
+        a.cluster.node(2)?.port
+    );
+    a.run(1, &tables)?;
+    a.run(1, "BEGIN; CREATE TABLE l_outer(); INSERT INTO l_loop VALUES (1); COMMIT")?;
+    a.expect("TABLE l_near", "1")
 }
 
 fn a_foreign_server_commits_after_the_decision(a: &Arena) -> Result<()> {

@@ -94,16 +94,16 @@ impl Node<'_> {
         }
     }
 
-    /// The commit record of an own transaction is written, and at this moment nobody sees it: it waits for a
-    /// synchronous standby. The driver says so for one question, and [`Self::begins_to_commit`] after it.
-    pub fn waits_for_standby(&mut self, gid: &Gid) {
+    /// After that, nobody sees it for a while: it waits for a foreign server or a synchronous standby. The driver says
+    /// [`Self::begins_to_commit`] again before anybody may; of a standby it says both for each question.
+    pub fn holds_back(&mut self, gid: &Gid) {
         if let Some(entry) = self.table.get_mut(gid) {
             entry.held_back = true;
         }
     }
 
     /// Readers elsewhere wait for a transaction of this node. Only while it collects votes, aborts, or waits for
-    /// the end of a pause or for a standby does this node know that nobody has seen the transaction. What it has found after a
+    /// the end of a pause or for another server does this node know that nobody has seen the transaction. What it has found after a
     /// restart may have been told before.
     pub(super) fn reader_asks(
         &self,

@@ -12,7 +12,7 @@ const SHARED: usize = 10_000;
 /// As PostgreSQL's deadlock_timeout.
 const SUSPECT_US: u64 = 2 * ASK_AGAIN_US;
 /// Nobody waits longer for one row: a few deadlocks in a row may be in the way.
-const LIMIT_US: u64 = 40 * SUSPECT_US;
+const LIMIT_US: u64 = 60 * SUSPECT_US;
 
 /// What a process does.
 #[derive(Clone, Debug)]

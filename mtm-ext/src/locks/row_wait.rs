@@ -52,8 +52,8 @@ struct Offered {
     strength: Strength,
     /// How many were locked before it.
     had: u32,
-    /// How many the statement had counted.
-    counted: u64,
+    /// See [`progress`].
+    progress: (u64, pg_sys::CommandId),
 }
 
 #[derive(Debug)]
@@ -225,13 +225,22 @@ unsafe extern "C-unwind" fn advance(plan: *mut pg_sys::PlanState) -> Execute {
     let (next, offered) = known.expect("a plan is watched as long as it is there");
     // SAFETY: the plan runs, and has read these rows.
     let is_passed = |row: &&Offered| unsafe {
-        row.counted == (*(*plan).state).es_processed
+        row.progress == progress(plan)
             && !with_reader(plan, row.relation, |reader| reader.is_mine(row.place, row.strength))
     };
     if let Some(first) = offered.iter().find(is_passed) {
         (callbacks().free_rows)(first.had);
     }
     next
+}
+
+/// Changes when the statement has counted a row, or a trigger has run a statement for it.
+///
+/// # Safety
+/// The plan runs.
+unsafe fn progress(plan: *mut pg_sys::PlanState) -> (u64, pg_sys::CommandId) {
+    // SAFETY: the caller's promise.
+    unsafe { ((*(*plan).state).es_processed, pg_sys::GetCurrentCommandId(false)) }
 }
 
 /// The row at this place is about to be asked for.
@@ -245,8 +254,8 @@ unsafe fn offer(
     strength: Strength,
 ) {
     // SAFETY: the caller's promise.
-    let (place, counted) = unsafe { (*place.cast_mut_ptr(), (*(*plan).state).es_processed) };
-    let row = Offered { relation, place, strength, had: (callbacks().rows_locked)(), counted };
+    let (place, progress) = unsafe { (*place.cast_mut_ptr(), progress(plan)) };
+    let row = Offered { relation, place, strength, had: (callbacks().rows_locked)(), progress };
     with_watched(plan, |watched| watched.offered.push(row));
 }
 

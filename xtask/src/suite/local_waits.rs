@@ -14,6 +14,8 @@ checks!("local_waits":
     the_first_row_of_a_skipped_pair_stays_locked,
     a_deleted_row_leaves_its_key_free,
     an_upsert_whose_row_is_deleted_has_its_value,
+    a_wrong_upsert_waits_for_nobody,
+    what_a_trigger_has_done_instead_stays_locked,
     who_is_waited_for_goes_first,
 );
 
@@ -69,6 +71,28 @@ fn an_upsert_whose_row_is_deleted_has_its_value(a: &Arena) -> Result<()> {
     while_waits(a, 2, &two, &upsert(3), || Ok(one.run("COMMIT").map(drop)?))??;
     two.run("COMMIT")?;
     a.expect("TABLE lw_once", "2,7,1")
+}
+
+fn a_wrong_upsert_waits_for_nobody(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE lw_wrong(id int PRIMARY KEY, k int UNIQUE); INSERT INTO lw_wrong VALUES (1, 7)")?;
+    let holder = a.on(1)?;
+    holder.run("BEGIN; TABLE lw_wrong FOR UPDATE")?;
+    let upsert = "SET lock_timeout = '2s'; INSERT INTO lw_wrong VALUES (NULL, 7) ON CONFLICT (k) DO UPDATE SET k = 8";
+    fails(&a.on(1)?, upsert, "23502")
+}
+
+fn what_a_trigger_has_done_instead_stays_locked(a: &Arena) -> Result<()> {
+    table(a, "lw_full")?;
+    a.run(
+        1,
+        "CREATE FUNCTION lw_full() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM lw_full; RETURN NULL; END';
+         CREATE TRIGGER empties BEFORE UPDATE ON lw_full FOR EACH ROW WHEN (NEW.v = 2) EXECUTE FUNCTION lw_full()",
+    )?;
+    let (first, second, count) =
+        (a.on(1)?, a.on(1)?, "BEGIN; UPDATE lw_full SET v = v + 1 WHERE id = 1");
+    first.run(count)?;
+    while_waits(a, 1, &second, count, || Ok(first.run("COMMIT").map(drop)?))??;
+    fails(&a.on(2)?, "TABLE lw_full FOR UPDATE NOWAIT", "55P03")
 }
 
 /// As who inserts a child and counts it in its parent, which somebody wants to lock and a third one to update.

@@ -7,11 +7,12 @@ use super::entries::{Entry, excludes_rows};
 use super::hashes::{IndexHash, Names};
 use super::{
     Purpose, Strength, callbacks, changed_values, check_options, compat, optimistic, row_at,
-    sets_no_key, unique_values, with_watched,
+    sets_no_key, unique_values, with_reader, with_watched,
 };
 use crate::locks::shared_rows;
 use crate::pg::callbacks::{Got, Policy};
 use crate::pg::parse::oids;
+use crate::transaction::statement_hooks;
 use core::ffi::c_int;
 use pgrx::pg_sys::{self, OnConflictAction, WCOKind};
 
@@ -423,7 +424,7 @@ impl Target {
                     Got::Asked => {}
                     Got::Enough => return got,
                     _ if met.is_none() => return lock_others(),
-                    _ if met.is_some_and(|place| self.is_gone(state, place)) => {}
+                    _ if met.is_some_and(|place| self.is_gone(state, new, place)) => {}
                     _ => {
                         if action == OnConflictAction::ONCONFLICT_NOTHING {
                             // One server locks nothing, either.
@@ -444,16 +445,34 @@ impl Target {
     unsafe fn is_gone(
         &self,
         state: *mut pg_sys::ModifyTableState,
+        new: *mut pg_sys::TupleTableSlot,
         met: pg_sys::ItemPointerData,
     ) -> bool {
+        use pg_sys::LockWaitPolicy::{LockWaitBlock, LockWaitSkip};
+        use pg_sys::TM_Result::{TM_Deleted, TM_Updated, TM_WouldBlock};
         // SAFETY: the caller's promise.
         unsafe {
             let (estate, table) = ((*state).ps.state, (*self.info).ri_RelationDesc);
-            on_conflict(state) == OnConflictAction::ONCONFLICT_UPDATE
-                && !crate::transaction::statement_hooks::keeps_its_snapshot()
-                && !super::with_reader((*state).ps.lefttree, table, |reader| {
-                    reader.hold(met, pg_sys::ExecUpdateLockMode(estate, self.info), &*estate)
-                })
+            if on_conflict(state) != OnConflictAction::ONCONFLICT_UPDATE
+                || statement_hooks::keeps_its_snapshot()
+            {
+                return false;
+            }
+            let (plan, mode) =
+                ((*state).ps.lefttree, pg_sys::ExecUpdateLockMode(estate, self.info));
+            let hold = |policy| {
+                with_reader(plan, table, |reader| reader.hold(met, mode, policy, &*estate))
+            };
+            let mut result = hold(LockWaitSkip);
+            if result == TM_WouldBlock {
+                // The server refuses a wrong row before it waits.
+                if !(*(*table).rd_att).constr.is_null() && !optimistic::checks_call_functions(table)
+                {
+                    pg_sys::ExecConstraints(self.info, new, estate);
+                }
+                result = hold(LockWaitBlock);
+            }
+            [TM_Updated, TM_Deleted].contains(&result)
         }
     }
 

@@ -265,7 +265,7 @@ impl Reader {
         }
     }
 
-    /// Takes the server's lock of a version, as ON CONFLICT is about to; `false` if somebody has replaced or deleted it.
+    /// Takes the server's lock of a version, as ON CONFLICT is about to.
     ///
     /// # Safety
     /// A new row of this query has just met it.
@@ -273,8 +273,9 @@ impl Reader {
         &self,
         mut place: ItemPointerData,
         mode: pg_sys::LockTupleMode::Type,
+        policy: pg_sys::LockWaitPolicy::Type,
         state: &pg_sys::EState,
-    ) -> bool {
+    ) -> TM_Result::Type {
         let mut failure = pg_sys::TM_FailureData::default();
         // SAFETY: the caller's promise. The slot is emptied, so that it keeps no page.
         unsafe {
@@ -285,12 +286,12 @@ impl Reader {
                 self.slot,
                 state.es_output_cid,
                 mode,
-                pg_sys::LockWaitPolicy::LockWaitBlock,
+                policy,
                 0,
                 &raw mut failure,
             );
             pg_sys::ExecClearTuple(self.slot);
-            !matches!(result, TM_Result::TM_Updated | TM_Result::TM_Deleted)
+            result
         }
     }
 

@@ -55,7 +55,8 @@ impl SequenceRow {
     #[must_use]
     pub fn is_reached(self, share: &Definition, whole: Position, own: Position) -> bool {
         let (from, to) = (self.whole(), whole.last);
-        share.later(to, from.last) == to || !from.called && own == self.own
+        let gives_it_back = to == from.last && from.called && !whole.called;
+        share.later(to, from.last) == to && !gives_it_back || !from.called && own == self.own
     }
 
     /// After another node has handed out `seen`. `share` is this node's own definition.
@@ -107,7 +108,7 @@ mod tests {
                 let (whole, anew) = (row.whole(), next(user.position(share, row.whole())));
                 prop_assert_eq!(user.later(anew, next(row.own)), anew);
                 prop_assert_eq!(user.later(whole.last, farthest), whole.last);
-                prop_assert!(!called || whole == Position { last: farthest, called });
+                prop_assert!(!called || whole.called && whole.last == farthest);
             }
         }
     }

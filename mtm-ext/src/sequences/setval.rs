@@ -71,7 +71,7 @@ fn set_everywhere(sequence: pg_sys::Oid, mut at: Position) {
     let (schema, name) = names(sequence);
     let message = match own.used_up_to(at) {
         Some(last) if moves_on => Message::Floor { schema, name, last, strict: false },
-        None if moves_on && !before.whole().called => return,
+        None if moves_on => return,
         _ => standing_at(sequence, at),
     };
     emit_about(sequence, &message);

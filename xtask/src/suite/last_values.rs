@@ -15,6 +15,7 @@ checks!("last_values":
     setting_it_forward_beside_who_draws,
     setting_an_unused_one_sets_nobody_back,
     setting_it_with_an_old_snapshot,
+    the_last_value_is_given_back,
     the_next_value_may_become_the_least,
     reading_it_is_no_write,
 );
@@ -117,6 +118,14 @@ fn setting_it_with_an_old_snapshot(a: &Arena) -> Result<()> {
     let draw = "SELECT nextval('lv_old')";
     let first = two.one(draw)?;
     ensure!(a.ask(3, draw)? != first, "{first} comes twice");
+    Ok(())
+}
+
+fn the_last_value_is_given_back(a: &Arena) -> Result<()> {
+    let (one, draw) = (session(a, 1)?, "SELECT nextval('lv_back')");
+    one.run(&format!("CREATE SEQUENCE lv_back START 1000; {draw}"))?;
+    session(a, 2)?.run("SELECT setval('lv_back', 1000, false)")?;
+    ensure!(one.one(draw)? == "1000", "it is left out");
     Ok(())
 }
 

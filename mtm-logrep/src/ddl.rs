@@ -306,7 +306,7 @@ fn decode_statement(r: &mut Reader<'_>) -> Result<Statement, DecodeError> {
     Ok(s)
 }
 
-fn bool(r: &mut Reader<'_>) -> Result<bool, DecodeError> {
+pub(crate) fn bool(r: &mut Reader<'_>) -> Result<bool, DecodeError> {
     let at = r.error(DecodeErrorKind::Range("boolean"));
     match r.u8()? {
         0 => Ok(false),

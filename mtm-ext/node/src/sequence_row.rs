@@ -59,6 +59,13 @@ impl SequenceRow {
         share.later(to, from.last) == to && !gives_it_back || !from.called && own == self.own
     }
 
+    /// After another node has left out the values up to `bound`.
+    #[must_use]
+    pub fn skipping(self, share: &Definition, bound: i64) -> Self {
+        let behind = self.behind.filter(|last| share.later(*last, bound) == *last);
+        Self { own: share.passing(self.own, bound), behind }
+    }
+
     /// After another node has handed out `seen`. `share` is this node's own definition.
     #[must_use]
     pub fn passing(self, share: &Definition, seen: i64) -> Self {

@@ -71,7 +71,7 @@ fn take_plain(payload: &[u8], is_decided: bool) -> bool {
     rows::leave_row();
     retryable(|| {
         if is_meant(&schema, &name, holders.as_ref(), is_decided) {
-            sequences::pass(&schema, &name, last);
+            sequences::pass(&schema, &name, last, mtm_logrep::sequences::is_bound(payload));
         }
         message::log(payload);
     });

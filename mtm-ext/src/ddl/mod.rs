@@ -128,7 +128,7 @@ pub(crate) use maintenance::before_commit as announce_clustered;
 pub(crate) use message::{emit, note_unchecked};
 pub(crate) use retry_without_functions::check_complete;
 pub(crate) use revoked_rights::forget_rights;
-pub(crate) use sequence_holders::{emit_about, emit_about_new};
+pub(crate) use sequence_holders::{emit_about, emit_about_new, emit_bound};
 pub(crate) use session::{everywhere, mark_replicable, replicates, share, within_extension};
 pub(crate) use skip_statement::{
     failed as failed_statement, replay_begins, tries_without_functions,

@@ -20,20 +20,25 @@ const EVERYBODY: Oid = pg_sys::InvalidOid;
 
 /// Tells the peers where a sequence stands.
 pub(crate) fn emit_about(sequence: Oid, position: &Message) {
-    emit_with(position, || holders(sequence));
+    emit_with(position, false, || holders(sequence));
+}
+
+/// The same by a floor whose value nobody has got.
+pub(crate) fn emit_bound(sequence: Oid, floor: &Message) {
+    emit_with(floor, true, || holders(sequence));
 }
 
 /// The same for one that the running statement has made. Each node makes it by that statement, whose grants on it may not be
 /// final yet.
 pub(crate) fn emit_about_new(sequence: Oid, position: &Message) {
-    emit_with(position, || Some(Holders { setters: Vec::new(), ..holders(sequence)? }));
+    emit_with(position, false, || Some(Holders { setters: Vec::new(), ..holders(sequence)? }));
 }
 
-fn emit_with(position: &Message, holders: impl FnOnce() -> Option<Holders>) {
+fn emit_with(position: &Message, is_bound: bool, holders: impl FnOnce() -> Option<Holders>) {
     // What every node executes by itself is over there when this comes, and may have changed the rights.
     let names_them = session::writes(Protocol::THIRD) && !everywhere();
     match names_them.then(holders).flatten() {
-        Some(holders) => message::log(&sequences::encode(&holders, position)),
+        Some(holders) => message::log(&sequences::encode(&holders, position, is_bound)),
         None => message::emit(position),
     }
 }

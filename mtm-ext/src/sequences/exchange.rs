@@ -148,9 +148,9 @@ fn ask(node: NodeId, known: &Known) -> Result<Option<Position>, ConnError> {
     Ok(position_from_text(&at))
 }
 
-/// With `monotonic_sequences`: a peer's word that it has handed out values up to `last`. It comes with rows, and is as
-/// quick.
-pub(crate) fn pass(schema: &[u8], name: &[u8], last: i64) {
+/// With `monotonic_sequences`: a peer's word that it has handed out values up to `last`, or left them out. It comes with
+/// rows, and is as quick.
+pub(crate) fn pass(schema: &[u8], name: &[u8], last: i64, is_bound: bool) {
     let relid = super::find(schema, name);
     let own = definition(relid);
     // Who has locked it, to change the nodes' shares, takes it behind the values of all nodes, and waits for this
@@ -159,7 +159,9 @@ pub(crate) fn pass(schema: &[u8], name: &[u8], last: i64) {
     let is_free =
         || unsafe { pg_sys::ConditionalLockRelationOid(relid, pg_sys::RowExclusiveLock as i32) };
     if share().is_some() && !own.cycle && (is_free() || proxies::have(relid)) {
-        last_value::advance(relid, |at| at.passing(&own, last));
+        last_value::advance(relid, |at| {
+            if is_bound { at.skipping(&own, last) } else { at.passing(&own, last) }
+        });
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::definitions::{Record, definition, recorded};
 use super::{Superuser, is_permanent_sequence, last_value, own_rows, standing_at};
-use crate::ddl::{emit_about, mark_replicable, replicates};
+use crate::ddl::{emit_about, emit_bound, mark_replicable, replicates};
 use crate::guc;
 use crate::pg::catalog::names;
 use crate::pg::xact;
@@ -69,12 +69,13 @@ fn set_everywhere(sequence: pg_sys::Oid, mut at: Position) {
     xact::resume_interrupts();
     let _superuser = Superuser::begin();
     let (schema, name) = names(sequence);
-    let message = match own.used_up_to(at) {
-        Some(last) if moves_on => Message::Floor { schema, name, last, strict: false },
-        None if moves_on => return,
-        _ => standing_at(sequence, at),
-    };
-    emit_about(sequence, &message);
+    let floor = |last| Message::Floor { schema, name, last, strict: false };
+    match own.used_up_to(at) {
+        _ if !moves_on => emit_about(sequence, &standing_at(sequence, at)),
+        Some(last) if at.called => emit_about(sequence, &floor(last)),
+        Some(last) => emit_bound(sequence, &floor(last)),
+        None => return,
+    }
     mark_replicable();
 }
 

@@ -132,6 +132,7 @@ fn the_last_value_is_given_back(a: &Arena) -> Result<()> {
 fn the_next_value_may_become_the_least(a: &Arena) -> Result<()> {
     a.run(1, "CREATE SEQUENCE lv_least")?;
     session(a, 1)?.run("SELECT setval('lv_least', 1000, false)")?;
+    a.expect("SELECT is_called FROM lv_least", "f")?;
     a.run(1, "ALTER SEQUENCE lv_least MINVALUE 1000 START 1000").map(drop)
 }
 

@@ -89,13 +89,8 @@ fn noted<R>(work: impl FnOnce(&mut Noted) -> R) -> R {
     })
 }
 
-fn level() -> i32 {
-    // SAFETY: reads the state of this process' transaction.
-    unsafe { pg_sys::GetCurrentTransactionNestLevel() }
-}
-
 fn note(statement: usize, object: (Oid, Oid), what: What) {
-    noted(|noted| noted.events.push(Event { object, what, statement, level: level() }));
+    noted(|noted| noted.events.push(Event { object, what, statement, level: xact::nest_level() }));
 }
 
 /// The number that stands for all statements of extensions' scripts.
@@ -107,7 +102,7 @@ fn script() -> Option<usize> {
 
 /// A statement is written into the log: on its origin, or on a peer that is about to execute it.
 pub(super) fn count_statement() {
-    noted(|noted| noted.statements.push(level()));
+    noted(|noted| noted.statements.push(xact::nest_level()));
 }
 
 /// How many statements this transaction has in the log. All nodes know the last one by this number.

@@ -8,6 +8,7 @@ use super::captured::{Captured, Name};
 use super::effects::{Effect, Effects};
 use super::writes_in_rewrites::Rewrites;
 use super::{changed_objects, session, touched_relations};
+use crate::pg::xact;
 use pgrx::pg_sys::{self, panic::CaughtError};
 use std::cell::{Cell, RefCell};
 
@@ -95,16 +96,11 @@ fn change<R>(work: impl FnOnce(&mut Vec<Entry>) -> R) -> R {
     })
 }
 
-fn level() -> i32 {
-    // SAFETY: reads the state of this process' transaction.
-    unsafe { pg_sys::GetCurrentTransactionNestLevel() }
-}
-
 /// A statement begins. Returns its number, which is never 0.
 pub(super) fn begin(running: Running) -> u64 {
     let number = LAST.get() + 1;
     LAST.set(number);
-    change(|all| all.push(Entry { number, level: level(), running }));
+    change(|all| all.push(Entry { number, level: xact::nest_level(), running }));
     number
 }
 
@@ -113,7 +109,7 @@ pub(super) fn announce() {
     let pending = RUNNING.with_borrow_mut(|all| {
         let at = all.iter().rposition(|entry| !entry.running.is_part)?;
         // In a subtransaction of one of its functions the announcement could be rolled back alone.
-        let entry = all.get_mut(at).filter(|entry| entry.level == level())?;
+        let entry = all.get_mut(at).filter(|entry| entry.level == xact::nest_level())?;
         let captured = entry.running.captured.take_if(|it| matches!(it, Captured::Pending(_)))?;
         Some((at, captured, entry.running.pending_drop.take()))
     });
@@ -249,7 +245,7 @@ pub(crate) fn rolled_back() {
 
 /// The running subtransaction ends; what it began belongs to its parent if it is committed.
 pub(crate) fn subtransaction_ended(committed: bool) {
-    let level = level();
+    let level = xact::nest_level();
     if committed {
         changed_objects::hand_up(level);
         return touched_relations::hand_up(level);

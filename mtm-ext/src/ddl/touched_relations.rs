@@ -2,7 +2,7 @@
 
 use super::changed_objects;
 use crate::pg::parse::{look_up, tag};
-use crate::pg::rights;
+use crate::pg::{rights, xact};
 use pgrx::pg_sys;
 use std::cell::RefCell;
 
@@ -21,8 +21,7 @@ thread_local! {
 }
 
 pub(crate) fn touch(relation: pg_sys::Oid, created: bool) {
-    // SAFETY: reads the state of this process' transaction.
-    let level = unsafe { pg_sys::GetCurrentTransactionNestLevel() };
+    let level = xact::nest_level();
     TOUCHED.with_borrow_mut(|touched| touched.push(Touch { relation, created, level }));
 }
 
@@ -89,8 +88,7 @@ pub(crate) fn take() -> Touched {
 
 /// The same of what came behind a [`mark`].
 pub(super) fn take_since(mark: usize) -> Touched {
-    // SAFETY: reads the state of this process' transaction.
-    let level = unsafe { pg_sys::GetCurrentTransactionNestLevel() };
+    let level = xact::nest_level();
     let touched: Vec<Touch> = TOUCHED.with_borrow_mut(|all| {
         all.extract_if(mark.min(all.len()).., |touch| touch.level >= level).collect()
     });

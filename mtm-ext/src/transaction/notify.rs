@@ -126,8 +126,7 @@ fn note(channel: &[u8], payload: &[u8]) {
 
 /// How deep the running subtransaction is.
 pub fn depth() -> u32 {
-    // SAFETY: reads the state of this process' transaction.
-    unsafe { pg_sys::GetCurrentTransactionNestLevel() }.unsigned_abs()
+    xact::nest_level().unsigned_abs()
 }
 
 /// At the commit: writes them into the transaction, which the other nodes must agree to from now on.

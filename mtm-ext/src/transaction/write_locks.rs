@@ -13,11 +13,6 @@ thread_local! {
     static KEPT: RefCell<BTreeMap<u32, i32>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-fn level() -> i32 {
-    // SAFETY: reads the state of this process' transaction.
-    unsafe { pg_sys::GetCurrentTransactionNestLevel() }
-}
-
 /// A subtransaction has begun.
 pub(super) fn part_begins() {
     // Also if nothing is written yet: a function in SQL runs its plan again without locking.
@@ -26,11 +21,11 @@ pub(super) fn part_begins() {
         return;
     }
     // SAFETY: that function has not ended its scan of the portals, the only one of this subtransaction.
-    unsafe { pg_sys::AtEOSubXact_HashTables(false, level()) };
+    unsafe { pg_sys::AtEOSubXact_HashTables(false, xact::nest_level()) };
     crate::ddl::note_writes_in_rewrites();
     // SAFETY: a subtransaction's resource owner has that of its parent above it.
     let parent = unsafe { pg_sys::ResourceOwnerGetParent(pg_sys::CurTransactionResourceOwner) };
-    keep_for(level() - 1, parent);
+    keep_for(xact::nest_level() - 1, parent);
     if xact::is_marked_replicable() {
         // Schema changes stay, too: nobody may write under the old names meanwhile.
         xact::lock_definitions_again(parent);
@@ -40,7 +35,7 @@ pub(super) fn part_begins() {
 /// Takes them over now, for who counts how often they are taken from here on.
 pub fn keep() {
     // SAFETY: a variable of the transaction.
-    keep_for(level(), unsafe { pg_sys::CurTransactionResourceOwner });
+    keep_for(xact::nest_level(), unsafe { pg_sys::CurTransactionResourceOwner });
 }
 
 fn keep_for(level: i32, owner: pg_sys::ResourceOwner) {
@@ -56,7 +51,7 @@ fn keep_for(level: i32, owner: pg_sys::ResourceOwner) {
 
 /// A subtransaction ends.
 pub(super) fn part_ended(rolled_back: bool) {
-    let level = level();
+    let level = xact::nest_level();
     KEPT.with_borrow_mut(|kept| {
         kept.retain(|_, by| !rolled_back || *by < level);
         kept.values_mut().for_each(|by| *by = (level - 1).min(*by));

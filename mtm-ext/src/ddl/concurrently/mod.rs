@@ -31,7 +31,7 @@ use super::captured::{Announcement, Name};
 use super::{context, emit, generated_names, mark_replicable, statement_stack};
 use crate::pg::index_state::IndexState;
 use crate::pg::parse::{self, bytes, c_text, elements, tag};
-use crate::pg::{catalog, compat, session, sqlrun};
+use crate::pg::{catalog, compat, session, sqlrun, xact};
 use crate::report;
 use crate::transaction::statement_hooks;
 use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
@@ -128,8 +128,7 @@ pub(super) unsafe fn is_concurrent(stmt: *const pg_sys::Node) -> bool {
 pub(super) unsafe fn begin(stmt: *const pg_sys::Node, text: &[u8], flags: Flags) -> bool {
     // SAFETY: the caller's promise.
     let Some(kind) = (unsafe { kind(stmt) }) else { return false };
-    // SAFETY: reads the state of this process' transaction.
-    let level = unsafe { pg_sys::GetCurrentTransactionNestLevel() };
+    let level = xact::nest_level();
     // The server refuses it there, and the transaction may go on with something else.
     if statement_hooks::in_transaction_block() || level > 1 {
         return true;

@@ -169,7 +169,7 @@ extern "C-unwind" fn our_function(ours: Ours) -> Oid {
         Ours::TryPair => (c"try_advisory_lock", &[int, int, int]),
     };
     // SAFETY: catalog look-ups inside a transaction.
-    unsafe { rights::function(pg_sys::get_namespace_oid(c"mtm".as_ptr(), true), name, arguments) }
+    unsafe { rights::mtm_function(name, arguments) }
 }
 
 /// An ERROR unless the user may call the server's function in whose place this one of ours is called.

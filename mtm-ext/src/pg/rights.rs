@@ -153,6 +153,15 @@ pub unsafe fn function(schema: Oid, name: &CStr, arguments: &[Oid]) -> Oid {
     }
 }
 
+/// The same in the schema `mtm`.
+///
+/// # Safety
+/// Inside a transaction.
+pub unsafe fn mtm_function(name: &CStr, arguments: &[Oid]) -> Oid {
+    // SAFETY: the caller's promise.
+    unsafe { function(pg_sys::get_namespace_oid(c"mtm".as_ptr(), true), name, arguments) }
+}
+
 thread_local! {
     /// See [`acting_for`].
     static ACTING_FOR: Cell<Option<Oid>> = const { Cell::new(None) };

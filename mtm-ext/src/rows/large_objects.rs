@@ -73,9 +73,8 @@ fn are_known() -> bool {
     // SAFETY: look-ups in the catalog inside a transaction. The function came with the same version.
     session::writes(Protocol::THIRD)
         && unsafe {
-            let schema = pg_sys::get_namespace_oid(c"mtm".as_ptr(), true);
             let arguments = [pg_sys::TEXTOID, pg_sys::TEXTOID];
-            rights::function(schema, c"notify", &arguments) != pg_sys::InvalidOid
+            rights::mtm_function(c"notify", &arguments) != pg_sys::InvalidOid
         }
 }
 

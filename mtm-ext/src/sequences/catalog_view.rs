@@ -170,8 +170,7 @@ unsafe fn redirect(functions: *mut pg_sys::List) {
         for function in parse::elements::<pg_sys::RangeTblFunction>(functions) {
             let call = (*function).funcexpr.cast::<pg_sys::FuncExpr>();
             if parse::tag(call) == NodeTag::T_FuncExpr && (*call).funcid == compat::SEQUENCE_DATA {
-                let schema = pg_sys::get_namespace_oid(c"mtm".as_ptr(), true);
-                let ours = rights::function(schema, c"sequence_data", &[pg_sys::REGCLASSOID]);
+                let ours = rights::mtm_function(c"sequence_data", &[pg_sys::REGCLASSOID]);
                 if ours != pg_sys::InvalidOid {
                     (*call).funcid = ours;
                     (*call).funcretset = true;

@@ -61,10 +61,7 @@ unsafe fn shown(read: Checked) -> Option<*mut pg_sys::Query> {
 #[pgrx::pg_guard]
 pub(crate) extern "C-unwind" fn ours() -> Oid {
     // SAFETY: catalog look-ups inside a transaction.
-    unsafe {
-        let schema = pg_sys::get_namespace_oid(c"mtm".as_ptr(), true);
-        rights::function(schema, c"sequence_last_value", &[pg_sys::REGCLASSOID])
-    }
+    unsafe { rights::mtm_function(c"sequence_last_value", &[pg_sys::REGCLASSOID]) }
 }
 
 /// What `pg_sequence_last_value()` is directed to.

@@ -27,10 +27,7 @@ pub(crate) extern "C-unwind" fn ours(function: Oid) -> Oid {
     let message = if function.to_u32() == OF_TEXT { pg_sys::TEXTOID } else { pg_sys::BYTEAOID };
     let arguments = [pg_sys::BOOLOID, pg_sys::TEXTOID, message, pg_sys::BOOLOID];
     // SAFETY: look-ups in the catalog, inside a transaction.
-    unsafe {
-        let schema = pg_sys::get_namespace_oid(c"mtm".as_ptr(), true);
-        rights::function(schema, c"emit_message", &arguments)
-    }
+    unsafe { rights::mtm_function(c"emit_message", &arguments) }
 }
 
 #[pgrx::pg_extern(name = "emit_message")]

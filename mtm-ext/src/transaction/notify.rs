@@ -60,10 +60,7 @@ pub unsafe fn skips(stmt: *const pg_sys::Node) -> bool {
 #[pgrx::pg_guard]
 pub extern "C-unwind" fn ours() -> Oid {
     // SAFETY: look-ups in the catalog inside a transaction.
-    unsafe {
-        let schema = pg_sys::get_namespace_oid(c"mtm".as_ptr(), true);
-        rights::function(schema, c"notify", &[pg_sys::TEXTOID, pg_sys::TEXTOID])
-    }
+    unsafe { rights::mtm_function(c"notify", &[pg_sys::TEXTOID, pg_sys::TEXTOID]) }
 }
 
 /// Whether calls are directed to it also where `setval()` is left to each node: where another node's

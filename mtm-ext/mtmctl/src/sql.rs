@@ -39,7 +39,7 @@ const SAYS_HOW_IT_IS: [u32; 2] = [1, 3];
 /// What every session says first. The owner of a database can set defaults for a superuser's sessions, too: names
 /// without a schema would lead to operators and types of his, and quotes would end elsewhere. Statements count
 /// whatever a connection string or a service says, and need no rights. psql reads a line in the encoding that it
-/// knew before it.
+/// knew before it. To compile a query of the catalogs would take seconds, many times as long as to run it.
 const SETTINGS: &str = "SET statement_timeout = 0; SET client_encoding = 'UTF8';\n\
      SET search_path = pg_catalog, pg_temp; SET standard_conforming_strings = on; SET ROLE NONE; \
      SET default_transaction_read_only = off; SET default_transaction_deferrable = off; \
@@ -49,7 +49,7 @@ const SETTINGS: &str = "SET statement_timeout = 0; SET client_encoding = 'UTF8';
      SET transform_null_equals = off;\n\
      SELECT count(set_config(name, value, false)) AS of_newer_servers \
      FROM (VALUES ('idle_session_timeout', '0'), ('transaction_timeout', '0'), \
-       ('restrict_nonsystem_relation_kind', '')) AS t(name, value) \
+       ('restrict_nonsystem_relation_kind', ''), ('jit', 'off')) AS t(name, value) \
      WHERE current_setting(name, true) IS NOT NULL \\gset\n";
 
 /// Ends a session in a database without the extension.

@@ -30,12 +30,13 @@ fetch_jar() {
 header() { sed -n "s/^\\\\\\* $1: *//p" "$2" | head -n 1; }
 
 # What decides the outcome of a configuration: the modules and what it says itself, without comments.
-# No other module uses Numbers or SharedVotes, whose configurations are always run, or Readers, which uses none.
+# No other module uses Numbers or SharedVotes, whose configurations are always run, or Readers and Appliers, which use none.
 digest() (
   LC_ALL=C
-  GLOBIGNORE=$here/Numbers.tla:$here/SharedVotes.tla:$here/Readers.tla
+  GLOBIGNORE=$here/Numbers.tla:$here/SharedVotes.tla:$here/Readers.tla:$here/Appliers.tla
   modules=("$here"/*.tla)
-  [ "$(header Module "$here/configs/$1.cfg")" != Readers ] || modules=("$here/Readers.tla")
+  module=$(header Module "$here/configs/$1.cfg")
+  case $module in Readers | Appliers) modules=("$here/$module.tla") ;; esac
   cat "${modules[@]}" "$here/configs/$1.cfg" |
     perl -0pe 's/\(\*.*?\*\)//gs; s/\\\*.*//g; s/[ \t]+$//gm; s/\n+/\n/g' | sha256sum | cut -d' ' -f1
 )

@@ -97,7 +97,7 @@ fn causes() -> Vec<Awaited> {
 /// Those of them that must be committed before it is applied. Schema changes: its rows need them, and so does who is to see
 /// these, whose statement is parsed before he can wait. All, if somebody gets commits in the order of this log.
 fn predecessors() -> Vec<Awaited> {
-    if group_record::is_decoded_by_others() {
+    if group_record::has_subscribers() {
         return causes();
     }
     let mut all = shmem::node(|state| {

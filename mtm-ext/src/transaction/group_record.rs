@@ -67,6 +67,15 @@ pub fn is_plain() -> bool {
 /// Whether somebody else than this cluster decodes the log. They may get parts of a transaction before its end,
 /// and its end only from a record of its own.
 pub fn is_decoded_by_others() -> bool {
+    has_slot_of_others(|database| database != pg_sys::InvalidOid)
+}
+
+/// Whether one of them gets the commits of this database.
+pub fn has_subscribers() -> bool {
+    has_slot_of_others(|database| database.to_u32() == xact::my_database())
+}
+
+fn has_slot_of_others(decodes: impl Fn(pg_sys::Oid) -> bool) -> bool {
     // SAFETY: as many slots as the setting says, which live as long as the server. One that is being made or
     // dropped meanwhile has no transaction that ends now.
     unsafe {
@@ -74,8 +83,8 @@ pub fn is_decoded_by_others() -> bool {
             .cast::<pg_sys::ReplicationSlot>();
         (0..pg_sys::max_replication_slots as usize).any(|i| {
             let slot = slots.add(i);
-            let decodes = (*slot).in_use && (*slot).data.database != pg_sys::InvalidOid;
-            decodes
+            (*slot).in_use
+                && decodes((*slot).data.database)
                 && CStr::from_ptr((&raw const (*slot).data.plugin.data).cast()) != c"multimaster"
         })
     }

@@ -25,6 +25,7 @@ checks!("causes":
     the_list_of_large_objects,
     a_restore_point_is_behind_it,
     a_subscriber_gets_the_cause_first,
+    one_of_another_database_holds_up_nobody,
 );
 
 /// At most so long a process is stopped: well below the time after which its node is left out.
@@ -340,5 +341,26 @@ fn a_subscriber_gets_the_cause_first(a: &Arena) -> Result<()> {
          WHERE data LIKE 'table public.ca_events%'",
     )?;
     ensure!(flat(&events) == "1;2;3;4", "the order is {}", flat(&events));
+    Ok(())
+}
+
+fn one_of_another_database_holds_up_nobody(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE ca_apart(id serial PRIMARY KEY)")?;
+    let reader = a.cluster.node(3)?.connect_as("postgres", "xtask")?;
+    reader
+        .run("SELECT pg_create_logical_replication_slot('suite_apart', 'test_decoding', true)")?;
+    for writer in [a.on(2)?, a.on(3)?] {
+        until("a commit overtakes one that stands still", PATIENCE, || {
+            let mut has_overtaken = false;
+            with_commit_behind(a, "SELECT", || {
+                let behind = || reader.one("SELECT gid FROM pg_prepared_xacts ORDER BY prepared");
+                let before = behind()?;
+                writer.run("INSERT INTO ca_apart VALUES (DEFAULT)")?;
+                has_overtaken = !before.is_empty() && behind()? == before;
+                Ok(())
+            })?;
+            Ok(has_overtaken.then_some(()))
+        })?;
+    }
     Ok(())
 }

@@ -55,7 +55,8 @@ impl SequenceRow {
     #[must_use]
     pub fn is_reached(self, share: &Definition, whole: Position, own: Position) -> bool {
         let (from, to) = (self.whole(), whole.last);
-        let gives_it_back = to == from.last && from.called && !whole.called;
+        // To hand out its own last value again, a node needs no other one to move.
+        let gives_it_back = self.behind == Some(to) && !whole.called;
         share.later(to, from.last) == to && !gives_it_back || !from.called && own == self.own
     }
 
@@ -66,12 +67,16 @@ impl SequenceRow {
         Self { own: share.passing(self.own, bound), behind }
     }
 
-    /// After another node has handed out `seen`. `share` is this node's own definition.
+    /// After another node has handed out `seen`. `share` is this node's own definition, one of `stride`.
     #[must_use]
-    pub fn passing(self, share: &Definition, seen: i64) -> Self {
+    pub fn passing(self, share: &Definition, stride: u8, seen: i64) -> Self {
+        // After `setval()` it may lie between two steps, and the next value comes a whole one later.
+        let step = share.increment / i64::from(stride.max(1));
+        let bound = seen.saturating_add(step - step.signum());
         let own = share.passing(self.own, seen);
+        let own = if own.called { own } else { share.passing(own, bound) };
         // An older value says nothing of why the node stands here.
-        if self.behind.is_none() && own.last.abs_diff(seen) > share.increment.unsigned_abs() {
+        if self.behind.is_none() && own.last.abs_diff(bound) > share.increment.unsigned_abs() {
             return self;
         }
         let last = self.behind.map_or(seen, |known| share.later(known, seen));
@@ -111,7 +116,8 @@ mod tests {
             let mut row = SequenceRow::new(user.position(share, set), set);
             let mut farthest = if called { last } else { all[0] };
             for seen in all {
-                (row, farthest) = (row.passing(&own, seen), user.later(farthest, seen));
+                (row, farthest) = (row.passing(&own, 3, seen), user.later(farthest, seen));
+                prop_assert_eq!(user.later(next(row.own), seen + increment), next(row.own));
                 let (whole, anew) = (row.whole(), next(user.position(share, row.whole())));
                 prop_assert_eq!(user.later(anew, next(row.own)), anew);
                 prop_assert_eq!(user.later(whole.last, farthest), whole.last);

@@ -614,13 +614,14 @@ unsafe fn open_sequence(stmt: *const pg_sys::Node) {
     }
     let alter = stmt.cast::<pg_sys::AlterSeqStmt>();
     // SAFETY: its options are DefElem nodes.
-    let keeps_values = unsafe {
-        let mut options = parse::elements::<pg_sys::DefElem>((*alter).options).into_iter();
-        options.all(|option| parse::bytes((*option).defname) == b"owned_by")
+    let options: Vec<_> = unsafe {
+        let options = parse::elements::<pg_sys::DefElem>((*alter).options).into_iter();
+        options.map(|option| parse::bytes((*option).defname)).collect()
     };
     // Each change of the definition makes a new file, and dumps say OWNED BY of nearly all sequences.
-    if !keeps_values {
+    if options.iter().any(|option| option != b"owned_by") {
+        let restarts = options.iter().any(|option| option == b"restart");
         // SAFETY: a name of the parser.
-        sequences::open(|| unsafe { parse::look_up((*alter).sequence) });
+        sequences::open(restarts, || unsafe { parse::look_up((*alter).sequence) });
     }
 }

@@ -158,9 +158,12 @@ pub(crate) fn pass(schema: &[u8], name: &[u8], last: i64, is_bound: bool) {
     // SAFETY: a lock of this transaction, or none.
     let is_free =
         || unsafe { pg_sys::ConditionalLockRelationOid(relid, pg_sys::RowExclusiveLock as i32) };
-    if share().is_some() && !own.cycle && (is_free() || proxies::have(relid)) {
+    if let Some(share) = share()
+        && !own.cycle
+        && (is_free() || proxies::have(relid))
+    {
         last_value::advance(relid, |at| {
-            if is_bound { at.skipping(&own, last) } else { at.passing(&own, last) }
+            if is_bound { at.skipping(&own, last) } else { at.passing(&own, share.stride(), last) }
         });
     }
 }
@@ -272,7 +275,7 @@ fn news(relid: pg_sys::Oid, own: &Definition, last: i64) -> Option<i64> {
 }
 
 /// The transaction has ended. The others know what it has told them only if it is committed.
-pub(crate) fn transaction_ended(committed: bool) {
+pub(super) fn transaction_ended(committed: bool) {
     USE.set(None);
     let told = TELLS.take();
     if committed && !told.is_empty() {

@@ -7,6 +7,7 @@
 #![allow(unsafe_code, reason = "works on the server's own structures")]
 #![allow(non_snake_case, reason = "functions of PostgreSQL keep their names")]
 
+mod carried;
 mod catalog_view;
 mod column_scan;
 mod column_values;
@@ -24,7 +25,7 @@ use definitions::{Record, definition, recorded};
 pub(crate) use exchange::{
     announce_used, apply_floor, before_alter, continue_behind, floors, function_prepared,
     identity_changes, identity_sources, like_identity, pass, position_as_text,
-    refuse_native_setval, transaction_ended,
+    refuse_native_setval,
 };
 
 use crate::ddl::{Touched, emit_about_new, publications, share, unnoted};
@@ -203,8 +204,16 @@ pub(crate) fn adjust_touched(touched: &Touched, announce: bool) {
     }
 }
 
-/// Gives a sequence back the definition its user knows, until it is adjusted again.
-pub(crate) fn open(find: impl Fn() -> pg_sys::Oid) {
+/// The transaction has ended.
+pub(crate) fn transaction_ended(committed: bool) {
+    exchange::transaction_ended(committed);
+    setval::transaction_ended(committed);
+    carried::forget();
+}
+
+/// Gives a sequence back the definition its user knows, until it is adjusted again. `restarts` is whether the statement
+/// says where it goes on.
+pub(crate) fn open(restarts: bool, find: impl Fn() -> pg_sys::Oid) {
     let mut locked = pg_sys::InvalidOid;
     // Name and owner may change while the lock is waited for.
     while let Some(relid) = Some(find()).filter(|one| share().is_some() && is_alterable(*one)) {
@@ -212,6 +221,7 @@ pub(crate) fn open(find: impl Fn() -> pg_sys::Oid) {
             // Also if the server finds another one after all, as when a schema is renamed.
             crate::ddl::touch(relid, false);
             let _superuser = Superuser::begin();
+            carried::note(relid, restarts);
             return restore(relid);
         }
         lock(relid);
@@ -247,7 +257,7 @@ fn adjust(relid: pg_sys::Oid, share: Share) -> Option<Position> {
         return None;
     }
     let (catalog, before, record) = (definition(relid), last_value::row(relid), recorded(relid));
-    let at = before.whole();
+    let at = carried::take(relid, &catalog, before).whole();
     let user = match record {
         Some(record) if record.is_in(&catalog) || record.was_in(&catalog) => record.user,
         _ => catalog,

@@ -7,9 +7,29 @@ use crate::guc;
 use crate::pg::catalog::names;
 use crate::pg::xact;
 use crate::transaction::writes_past_cluster;
+use core::cell::RefCell;
 use mtm_core::sequence::Position;
 use mtm_logrep::ddl::Message;
 use pgrx::pg_sys;
+use std::collections::BTreeMap;
+
+/// A call that has set this node back, of which the others do not know. No rollback undoes it: the same call once more
+/// would look like one that moves nothing.
+struct StepBack {
+    to: Position,
+    is_of_this_transaction: bool,
+}
+
+thread_local! {
+    /// Those of this session, by sequence.
+    static UNTOLD: RefCell<BTreeMap<u32, StepBack>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+pub(super) fn transaction_ended(committed: bool) {
+    UNTOLD.with_borrow_mut(|all| {
+        all.retain(|_, step| !(core::mem::take(&mut step.is_of_this_transaction) && committed));
+    });
+}
 
 /// Checks permission and limits, and sets what `currval()` returns.
 fn native_setval(relid: pg_sys::Oid, to: Position) {
@@ -51,9 +71,12 @@ fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
 fn set_everywhere(sequence: pg_sys::Oid, mut at: Position) {
     let before = last_value::row(sequence);
     let (row_for, own) = (own_rows(sequence), definition(sequence));
+    let untold = UNTOLD.with_borrow_mut(|all| all.remove(&sequence.to_u32()));
+    let is_repeated = untold.is_some_and(|step| step.to == at && before == row_for(at));
     // Open transactions of other nodes may have drawn values that this node cannot know of, so nobody is set back.
     let moves_on = guc::MONOTONIC_SEQUENCES.get()
         && !own.cycle
+        && !is_repeated
         && before.is_reached(&own, at, row_for(at).own);
     let stored = within_catalog(sequence, at);
     // Between these two steps the node may stand in another one's share: nothing must keep it there.
@@ -67,6 +90,10 @@ fn set_everywhere(sequence: pg_sys::Oid, mut at: Position) {
         row_for(at)
     });
     xact::resume_interrupts();
+    if !moves_on {
+        let step = StepBack { to: at, is_of_this_transaction: true };
+        UNTOLD.with_borrow_mut(|all| all.insert(sequence.to_u32(), step));
+    }
     let _superuser = Superuser::begin();
     let (schema, name) = names(sequence);
     let floor = |last| Message::Floor { schema, name, last, strict: false };

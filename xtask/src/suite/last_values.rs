@@ -6,7 +6,7 @@ use super::checks;
 use super::on_the_side::owner;
 use super::value_waits::fails;
 use crate::session::Session;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 checks!("last_values":
     all_nodes_show_the_last_one,
@@ -18,6 +18,10 @@ checks!("last_values":
     the_last_value_is_given_back,
     the_next_value_may_become_the_least,
     reading_it_is_no_write,
+    looking_at_the_next_one_sets_nobody_back,
+    setting_it_back_is_repeated,
+    a_whole_step_follows_what_is_set,
+    it_outlasts_other_options,
 );
 
 fn session(a: &Arena, node: usize) -> Result<Session> {
@@ -148,4 +152,62 @@ fn reading_it_is_no_write(a: &Arena) -> Result<()> {
     }
     let last = one.one("SELECT greatest(nextval('lv_read'), lastval())")?;
     a.expect("SELECT last_value FROM lv_read", &last)
+}
+
+fn looking_at_the_next_one_sets_nobody_back(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE lv_peek")?;
+    let (two, draw) = (session(a, 2)?, "SELECT nextval('lv_peek')");
+    let first = two.one(&format!("BEGIN; {draw}"))?;
+    session(a, 1)?.run("SELECT setval('lv_peek', nextval('lv_peek'), false)")?;
+    ensure!(two.one(draw)? != first, "{first} comes twice");
+    Ok(())
+}
+
+/// The rollback leaves its own node where it was set to, and has told no other one.
+fn setting_it_back_is_repeated(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE lv_again")?;
+    let (one, set) = (session(a, 1)?, "SELECT setval('lv_again', 11)");
+    for sql in [
+        format!("BEGIN; {set}; ROLLBACK; BEGIN; COMMIT; {set}"),
+        format!("BEGIN; SAVEPOINT s; {set}; ROLLBACK TO s; {set}; COMMIT"),
+    ] {
+        one.run("SELECT setval('lv_again', 1000)")?;
+        one.run(&sql)?;
+        a.expect("SELECT last_value FROM lv_again", "11")?;
+    }
+    // Once it is committed, the same call is no step back any more.
+    let (two, draw) = (session(a, 2)?, "SELECT nextval('lv_again')");
+    one.run(&format!("BEGIN; {set}"))?;
+    let first = two.one(&format!("BEGIN; {draw}"))?;
+    one.run("COMMIT")?;
+    ensure!(two.one(draw)? != first, "{first} comes twice");
+    Ok(())
+}
+
+/// Hibernate takes for its own all values between the one that it gets and a step before.
+fn a_whole_step_follows_what_is_set(a: &Arena) -> Result<()> {
+    for sign in [1, -1] {
+        a.run(1, &format!("CREATE SEQUENCE lv_pooled INCREMENT {}", sign * 50))?;
+        session(a, 2)?.run(&format!("SELECT setval('lv_pooled', {sign} * 1020)"))?;
+        a.expect(&format!("SELECT {sign} * last_value FROM lv_pooled"), "1020")?;
+        a.expect(&format!("BEGIN; SELECT {sign} * nextval('lv_pooled') >= 1070; ROLLBACK"), "t")?;
+        a.run(1, "DROP SEQUENCE lv_pooled")?;
+    }
+    Ok(())
+}
+
+fn it_outlasts_other_options(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE lv_kept(id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY)")?;
+    session(a, 1)?.run("INSERT INTO lv_kept DEFAULT VALUES")?;
+    let last = "SELECT pg_sequence_last_value('lv_kept_id_seq')";
+    for change in [
+        "SEQUENCE lv_kept_id_seq CACHE 10",
+        "TABLE lv_kept ALTER id SET MAXVALUE 99999999",
+        "TABLE lv_kept ALTER id TYPE bigint",
+    ] {
+        a.run(2, &format!("ALTER {change}"))?;
+        a.expect(last, "1").context(change)?;
+    }
+    a.run(2, "ALTER SEQUENCE lv_kept_id_seq CACHE 1 RESTART 3")?;
+    a.expect(last, "~")
 }

@@ -1,0 +1,41 @@
+//! Carries the last value of any node through an `ALTER SEQUENCE`, in which the server clears the place where it is noted.
+
+use super::definitions::recorded;
+use super::last_value;
+use core::cell::RefCell;
+use mtm_core::sequence::Definition;
+use mtm_node::sequence_row::SequenceRow;
+use pgrx::pg_sys::Oid;
+use std::collections::BTreeMap;
+
+thread_local! {
+    /// Row and user's increment of the sequences that are being altered.
+    static BEFORE: RefCell<BTreeMap<u32, (SequenceRow, i64)>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+/// Before a locked sequence is altered. One statement may do that twice; the second time it has no record.
+pub(super) fn note(relid: Oid, restarts: bool) {
+    if restarts {
+        BEFORE.with_borrow_mut(|all| all.remove(&relid.to_u32()));
+    } else if let Some(record) = recorded(relid) {
+        let before = (last_value::row(relid), record.user.increment);
+        BEFORE.with_borrow_mut(|all| all.insert(relid.to_u32(), before));
+    }
+}
+
+/// Afterwards: the row from before if that still holds under the `new` definition, or else that of `now`.
+pub(super) fn take(relid: Oid, new: &Definition, now: SequenceRow) -> SequenceRow {
+    let holds = |(row, increment): &(SequenceRow, i64)| {
+        now == row.own.into()
+            && *increment == new.increment
+            && !new.cycle
+            && (new.min..=new.max).contains(&row.whole().last)
+    };
+    let before = BEFORE.with_borrow_mut(|all| all.remove(&relid.to_u32()));
+    before.filter(holds).map_or(now, |(row, _)| row)
+}
+
+/// What statements have left that failed.
+pub(super) fn forget() {
+    BEFORE.take();
+}

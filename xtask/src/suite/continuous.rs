@@ -111,7 +111,8 @@ fn differences_come_and_go(a: &Arena) -> Result<()> {
         let told = said_since(log, from, "table public.cont_rows is not the same")?;
         ensure!(told == 1, "logged {told} times");
         Ok(())
-    })
+    })?;
+    a.run(1, "DROP TABLE cont_large").map(drop)
 }
 
 /// An index that one node has lost is named, until it is there again. Nothing of its definition is said: not only
@@ -168,7 +169,8 @@ fn gives_way(a: &Arena) -> Result<()> {
         all_online(a)?;
         says(a, "1 ok the tables of all nodes were compared", true)?;
         says(a, "is not the same", false)
-    })
+    })?;
+    a.run(1, "DROP TABLE cont_busy").map(drop)
 }
 
 /// A part that takes longer than a turn is looked at again in its turn. Meanwhile the other tables are
@@ -273,7 +275,7 @@ fn keys_of_all_types(a: &Arena) -> Result<()> {
         past(a, 2)?.run("INSERT INTO cont_pairs VALUES (ROW(109999, 'it''s'))")?;
         says(a, "is not the same", false)
     })?;
-    a.run(1, "DROP TABLE IF EXISTS cont_pairs, cont_large").map(drop)
+    a.run(1, "DROP TABLE cont_pairs").map(drop)
 }
 
 /// A damaged file of a table is said of the node that has it, and the manual says how to mend it.

@@ -4,6 +4,7 @@ use super::arena::Arena;
 use crate::session::{Session, SqlError};
 use crate::wait::until;
 use anyhow::{Result, ensure};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -175,8 +176,10 @@ pub(crate) fn under_load<R>(
                 scope.spawn(move || write(a, plan, client, node, running))
             })
             .collect();
-        let result = body(&running);
+        // The scope waits for the clients, also after a panic.
+        let result = catch_unwind(AssertUnwindSafe(|| body(&running)));
         running.stop.store(true, Ordering::Relaxed);
+        let result = result.unwrap_or_else(|panic| resume_unwind(panic));
         let reports: Vec<Report> =
             threads.into_iter().map(|t| t.join().expect("no panic in a client")).collect();
         (reports, result)

@@ -241,9 +241,15 @@ fn a_single_call_is_repeated(a: &Arena) -> Result<()> {
     let object = a.ask(1, "SELECT lo_from_bytea(0, 'x')")?;
     let (one, two) = (a.on(1)?, a.on(2)?);
     let put = format!("SELECT lo_put({object}, 0, 'y'), pg_sleep(0.3)");
-    for outcome in <[_; 2]>::from(Arena::both(|| one.run(&put), || two.run(&put))) {
-        ensure!(outcome.as_ref().err().is_none_or(|error| error.state == "XX000"), "{outcome:?}");
-    }
+    super::optimistic::until_lost(a, || {
+        for outcome in <[_; 2]>::from(Arena::both(|| one.run(&put), || two.run(&put))) {
+            ensure!(
+                outcome.as_ref().err().is_none_or(|error| error.state == "XX000"),
+                "{outcome:?}"
+            );
+        }
+        Ok(())
+    })?;
     expect(a, &object, "y")
 }
 

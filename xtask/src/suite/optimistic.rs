@@ -2,6 +2,7 @@
 
 use super::arena::Arena;
 use super::checks;
+use crate::cluster::Kind;
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -22,9 +23,12 @@ fn lost(a: &Arena) -> Result<u64> {
 }
 
 /// Repeats `work` until somebody has lost in it.
-fn until_lost(a: &Arena, mut work: impl FnMut() -> Result<()>) -> Result<()> {
+pub(super) fn until_lost(a: &Arena, mut work: impl FnMut() -> Result<()>) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return work();
+    }
     let before = lost(a)?;
-    until("two single updates meet", WITHIN, || match work() {
+    until("two single statements meet", WITHIN, || match work() {
         Ok(()) => Ok((lost(a)? > before).then_some(Ok(()))),
         Err(error) => Ok(Some(Err(error))),
     })?

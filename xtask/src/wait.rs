@@ -14,17 +14,42 @@ pub fn say_whole_steps() {
     WHOLE.store(true, Ordering::Relaxed);
 }
 
-/// Asks `probe` until it answers with a value.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
+
+/// Asks `probe` until it answers with a value. One that takes long is asked less often: it would take the processors from
+/// what it waits for.
 ///
 /// # Errors
 /// After `limit`, with what `probe` said last.
 pub fn until<T>(
     what: &str,
     limit: Duration,
+    probe: impl FnMut() -> Result<Option<T>>,
+) -> Result<T> {
+    poll(what, limit, Duration::from_millis(300), probe)
+}
+
+/// The same for who must catch a moment, or measures when it comes.
+///
+/// # Errors
+/// As [`until`].
+pub fn promptly<T>(
+    what: &str,
+    limit: Duration,
+    probe: impl FnMut() -> Result<Option<T>>,
+) -> Result<T> {
+    poll(what, limit, SHORTEST_PAUSE, probe)
+}
+
+fn poll<T>(
+    what: &str,
+    limit: Duration,
+    longest_pause: Duration,
     mut probe: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
     let start = Instant::now();
     loop {
+        let asked = Instant::now();
         let answer = probe();
         if let Ok(Some(value)) = answer {
             return Ok(value);
@@ -39,7 +64,8 @@ pub fn until<T>(
                 Ok(_) => bail!("not within {:.0} s: {what}", limit.as_secs_f64()),
             }
         }
-        std::thread::sleep(Duration::from_millis(20));
+        let pause = (asked.elapsed() * 3).min(start.elapsed() / 5);
+        std::thread::sleep(pause.clamp(SHORTEST_PAUSE, longest_pause));
     }
 }
 

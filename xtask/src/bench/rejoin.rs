@@ -10,7 +10,7 @@ use crate::host::client;
 use crate::server::{DATABASE, Server};
 use crate::session::Session;
 use crate::table::Table;
-use crate::wait::{step, until};
+use crate::wait::{promptly, step};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -151,12 +151,12 @@ fn missed(cluster: &Cluster, workload: &Workload, workers: u32, scratch: &Path) 
     let started = Instant::now();
     away.start()?;
     let session = admin(away)?;
-    until("recovery begins", LIMIT, || {
+    promptly("recovery begins", LIMIT, || {
         let bytes = "SELECT count(*) FROM mtm.recovery_progress() WHERE bytes_replayed > 0";
         Ok((session.one(bytes)? == "1").then_some(()))
     })?;
     let begun = Instant::now();
-    until("everything missed is there", LIMIT, || {
+    promptly("everything missed is there", LIMIT, || {
         let there = format!("SELECT count(*) FROM rejoin_mark WHERE n = {mark}");
         Ok((session.one(&there)? == "1").then_some(()))
     })?;
@@ -192,14 +192,14 @@ fn under_load(cluster: &Cluster, options: &Options, scratch: &Path) -> Result<Du
 }
 
 fn writes_go_on(cluster: &Cluster) -> Result<()> {
-    until("the others go on", LIMIT, || {
+    promptly("the others go on", LIMIT, || {
         cluster.session(1)?.run("INSERT INTO rejoin_mark DEFAULT VALUES")?;
         Ok(Some(()))
     })
 }
 
 fn is_online(cluster: &Cluster) -> Result<()> {
-    until("node 3 is online", LIMIT, || {
+    promptly("node 3 is online", LIMIT, || {
         Ok((cluster.status(cluster.node(3)?) == "online").then_some(()))
     })
 }

@@ -6,7 +6,7 @@ use super::checks;
 use crate::host::{give_to_server, is_root};
 use crate::server::{DATABASE, Server};
 use crate::session::Session;
-use crate::wait::until;
+use crate::wait::{promptly, until};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
@@ -454,14 +454,18 @@ fn no_place_for_a_peer(a: &Arena) -> Result<()> {
         }
     };
     ensure!(error.contains("too many clients"), "after {} clients: {error}", taken.len());
-    until("clients have the place of node 1's connection, and node 3 is out", BACK_WITHIN, || {
-        boss.run(&format!("SELECT pg_terminate_backend(pid) FROM {LINES}"))?;
-        // Node 1 tries again after 200 ms.
-        taken.extend((0..20).filter_map(|_| admin(a, 3).ok()));
-        let is_out = admin(a, 1)?.one("SELECT gen_members FROM mtm.status()")? == "{1,2}";
-        let is_cut = boss.one(&format!("SELECT count(*) FROM {LINES}"))? == "0";
-        Ok((is_out && is_cut && admin(a, 3).is_err()).then_some(()))
-    })?;
+    promptly(
+        "clients have the place of node 1's connection, and node 3 is out",
+        BACK_WITHIN,
+        || {
+            boss.run(&format!("SELECT pg_terminate_backend(pid) FROM {LINES}"))?;
+            // Node 1 tries again after 200 ms.
+            taken.extend((0..20).filter_map(|_| admin(a, 3).ok()));
+            let is_out = admin(a, 1)?.one("SELECT gen_members FROM mtm.status()")? == "{1,2}";
+            let is_cut = boss.one(&format!("SELECT count(*) FROM {LINES}"))? == "0";
+            Ok((is_out && is_cut && admin(a, 3).is_err()).then_some(()))
+        },
+    )?;
     for id in [1, 2] {
         in_the_end(a, id, "INSERT INTO x_refused DEFAULT VALUES")?;
     }
@@ -493,7 +497,7 @@ fn recovers_with_ended_receivers(a: &Arena, rows: usize) -> Result<usize> {
     }
     a.cluster.node(3)?.start()?;
     let mut ended = 0;
-    until("node 3 recovers although its receiver is ended", BACK_WITHIN, || {
+    promptly("node 3 recovers although its receiver is ended", BACK_WITHIN, || {
         let session = admin(a, 3)?;
         if ended < 3 {
             let n: usize = session

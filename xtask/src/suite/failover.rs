@@ -5,7 +5,7 @@ use super::arena::Arena;
 use super::checks;
 use super::load::{Plan, under_load};
 use crate::server::DATABASE;
-use crate::wait::until;
+use crate::wait::{promptly, until};
 use anyhow::{Context, Result, ensure};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -223,7 +223,7 @@ fn killed_while_it_recovers(a: &Arena) -> Result<()> {
         load.goes_on(&[1, 2], 500, Duration::from_secs(60))?;
         for _ in 0..3 {
             a.cluster.node(3)?.start()?;
-            until("recovery has begun, or is over", BACK_WITHIN, || {
+            promptly("recovery has begun, or is over", BACK_WITHIN, || {
                 let session = a.cluster.node(3)?.connect_as(DATABASE, "mtm_admin")?;
                 let row = session.one("SELECT count(*) FROM mtm.recovery")?;
                 let status = session.one("SELECT status FROM mtm.status()")?;

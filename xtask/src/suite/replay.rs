@@ -8,7 +8,7 @@ use super::endless::limit;
 use super::failing::said_since;
 use crate::server::DATABASE;
 use crate::session::Session;
-use crate::wait::until;
+use crate::wait::{promptly, until};
 use anyhow::{Context, Result, ensure};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -269,7 +269,7 @@ fn killed_in_the_middle(a: &Arena) -> Result<()> {
     for _ in 0..3 {
         a.cluster.node(3)?.start()?;
         let session = admin(a)?;
-        until("workers replay, or there is nothing more", WITHIN, || {
+        promptly("workers replay, or there is nothing more", WITHIN, || {
             let status = session.one("SELECT status FROM mtm.status()")?;
             Ok((status == "online" || !session.run(WORKERS)?.is_empty()).then_some(()))
         })?;
@@ -289,7 +289,7 @@ fn stopped_in_the_middle(a: &Arena) -> Result<()> {
     for _ in 0..3 {
         node.start()?;
         let session = admin(a)?;
-        until("workers replay, or there is nothing more", WITHIN, || {
+        promptly("workers replay, or there is nothing more", WITHIN, || {
             let status = session.one("SELECT status FROM mtm.status()")?;
             let replays = status != "online";
             let workers = !session.run(WORKERS)?.is_empty();

@@ -15,6 +15,7 @@ use crate::session::Session;
 use crate::wait::{step, until};
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -215,8 +216,13 @@ impl Cluster {
     pub fn renew(&mut self, name: &str) -> Result<()> {
         self.each(|server| {
             server.discard()?;
-            std::fs::rename(&server.log, server.log.with_file_name(format!("{name}.log")))
-                .and_then(|()| std::fs::remove_dir_all(&server.data))
+            let log =
+                std::fs::rename(&server.log, server.log.with_file_name(format!("{name}.log")));
+            // An attempt that has failed may have left none.
+            [log, std::fs::remove_dir_all(&server.data)]
+                .into_iter()
+                .filter(|done| !done.as_ref().is_err_and(|why| why.kind() == ErrorKind::NotFound))
+                .collect::<Result<(), _>>()
                 .with_context(|| format!("cannot clear away node {}", server.id))
         })?;
         self.make(&crate::host::repository(), None)?;
@@ -276,6 +282,15 @@ impl Cluster {
             format!("no cluster in {} (start one with `cargo xtask cluster up`)", dir.display())
         })?;
         serde_json::from_str(&text).with_context(|| format!("{} cannot be read", file.display()))
+    }
+
+    /// This cluster and those that were made [beside](Self::beside) it.
+    #[must_use]
+    pub fn with_those_beside(&self) -> Vec<Self> {
+        let entries = self.dir.parent().and_then(|parent| std::fs::read_dir(parent).ok());
+        let dirs = entries.into_iter().flatten().flatten().map(|entry| entry.path());
+        let ours = dirs.filter(|dir| *dir == self.dir || dir.with_extension("") == self.dir);
+        ours.filter_map(|dir| Self::read(&dir).ok()).collect()
     }
 
     /// Writes the state file with the process ids of now.
@@ -365,7 +380,7 @@ impl Cluster {
     fn create_equal(&self, database_options: &str, is_aged: bool) -> Result<()> {
         step(&format!("initdb for {} server(s)", self.nodes.len()), || {
             self.each(|server| {
-                server.initdb()?;
+                crate::initdb_cache::initdb(server)?;
                 if is_aged {
                     crate::aging::age(server)?;
                 }
@@ -584,7 +599,8 @@ pub fn create_database(server: &Server) -> Result<()> {
 }
 
 fn create_database_with(server: &Server, options: &str) -> Result<()> {
-    let session = server.connect_as("postgres", "xtask")?.patience(Duration::from_secs(60));
+    let conninfo = format!("{} dbname=postgres application_name=xtask", server.conninfo());
+    let session = Session::open_within(&conninfo, ONLINE_WITHIN)?;
     session.run(&format!("CREATE DATABASE {DATABASE} {options}"))?;
     // The user is named like the extension's schema; its tables belong into public all the same.
     session.run(&format!("ALTER DATABASE {DATABASE} SET search_path = public"))?;

@@ -19,6 +19,7 @@ pub mod deb;
 pub mod demo;
 pub mod host;
 pub mod image;
+pub mod initdb_cache;
 pub mod install;
 pub mod isolation;
 pub mod layers;

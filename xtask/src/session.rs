@@ -166,7 +166,8 @@ impl Session {
         let messages =
             limited(self.limit, self.client.simple_query(sql)).map_err(|mut error| {
                 if error.state.is_empty() && begun.elapsed() >= PATIENCE {
-                    error.detail = self.activity().unwrap_or_else(|error| error.to_string());
+                    error.detail =
+                        Self::activity(&self.conninfo).unwrap_or_else(|error| error.to_string());
                 }
                 error
             })?;
@@ -184,8 +185,8 @@ impl Session {
     }
 
     /// Who waits for whom on the server: of a standstill in CI nothing else is left.
-    fn activity(&self) -> Result<String, SqlError> {
-        let other = Self::open(&format!("{} application_name=mtm_admin", self.conninfo))?;
+    pub(crate) fn activity(conninfo: &str) -> Result<String, SqlError> {
+        let other = Self::open(&format!("{conninfo} application_name=mtm_admin"))?;
         other.patience(Duration::from_secs(5)).one(
             "SELECT concat(string_agg(concat_ws(' ', pid, backend_type, state, wait_event,
                         nullif(pg_blocking_pids(pid), '{}'), left(query, 100)), E'\\n'),

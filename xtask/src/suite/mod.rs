@@ -153,6 +153,7 @@ mod unsent_writes;
 mod upgrade;
 mod value_waits;
 mod waits;
+mod watchdog;
 mod wraparound;
 
 use crate::artefacts::Profile;
@@ -166,7 +167,7 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError, RwLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// A check: a group, a name, and what it does.
 #[derive(Debug, Clone, Copy)]
@@ -194,6 +195,14 @@ impl Check {
     fn full_name(&self) -> String {
         format!("{}::{}", self.group, self.name)
     }
+
+    /// How long it may take. Who asks for long ones waits for them.
+    fn limit(&self) -> Duration {
+        let is_this = |check: &Self| (check.group, check.name) == (self.group, self.name);
+        let is_long = ON_DEMAND.iter().any(|group| group.iter().any(is_this))
+            || std::env::var_os("MTM_PAIRS").is_some();
+        if is_long { Duration::MAX } else { watchdog::LIMIT }
+    }
 }
 
 /// These take minutes each: they run for who names them.
@@ -203,6 +212,7 @@ const ON_DEMAND: &[&[Check]] =
 const GROUPS: &[&[Check]] = &[
     commit::CHECKS,
     features::CHECKS,
+    watchdog::CHECKS,
     // These read all tables, again and again: before there are many.
     checking::CHECKS,
     continuous::CHECKS,
@@ -355,8 +365,17 @@ const ALONE: &[&str] = &[
     "renewal::protected_from_now_on",
 ];
 
-/// Held by all running checks together, or by one alone.
-static MACHINE: RwLock<()> = RwLock::new(());
+/// Does `work` beside that of other clusters, or alone.
+fn on_machine<T>(alone: bool, work: impl FnOnce() -> T) -> T {
+    static MACHINE: RwLock<()> = RwLock::new(());
+    /// A reader that comes back at once would overtake the writer that it has just woken, again and again.
+    static TURNSTILE: Mutex<()> = Mutex::new(());
+    let turn = TURNSTILE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = alone.then(|| MACHINE.write().unwrap_or_else(PoisonError::into_inner));
+    let _together = (!alone).then(|| MACHINE.read().unwrap_or_else(PoisonError::into_inner));
+    drop(turn);
+    work()
+}
 
 /// From one cluster's first port to the next one's. What checks start beside a cluster takes ports
 /// behind its own.
@@ -460,6 +479,10 @@ pub fn run(plan: &Plan) -> Result<Tally> {
         Some(dir) => std::path::absolute(dir)?,
         None => default_directory("test")?,
     };
+    crate::initdb_cache::during(&dir, || run_in(dir.clone(), plan))
+}
+
+fn run_in(dir: PathBuf, plan: &Plan) -> Result<Tally> {
     let wanted = |check: &&Check| {
         let name = check.full_name();
         plan.filter.is_empty()
@@ -550,8 +573,13 @@ fn work(
         if let Some(last) = last.replace(group[0].group)
             && !plan.plain
             && !plan.reuse.keeps(&arena)
+            && let Err(error) = on_machine(false, || arena.cluster.renew(last))
         {
-            arena.cluster.renew(last)?;
+            // Without this cluster the others would take twice as long to get to the sum.
+            let what = format!("new servers after {last} ... FAILED\n{error:#}");
+            println!("{what}");
+            tally.fail(what);
+            on_machine(false, || arena.cluster.renew("failed"))?;
         }
         run_group(&mut arena, &group, order, tally)?;
     }
@@ -572,7 +600,8 @@ fn run_group(
 ) -> Result<()> {
     let last = Check::new(group[0].group, "equal_everywhere", compare::everything);
     for check in group.iter().copied().chain([&last]) {
-        let result = run_check(arena, check);
+        let alone = ALONE.contains(&check.full_name().as_str());
+        let result = on_machine(alone, || run_check(arena, check));
         let passed = result.is_ok();
         match (result, known_gap(check)) {
             (Ok(()), None) => tally.passed += 1,
@@ -611,13 +640,12 @@ fn note(text: impl std::fmt::Display) {
 
 /// What it says when it fails, with what the servers logged meanwhile.
 fn run_check(arena: &Arena, check: &Check) -> Result<(), String> {
-    let alone = ALONE.contains(&check.full_name().as_str());
-    let _alone = alone.then(|| MACHINE.write().unwrap_or_else(PoisonError::into_inner));
-    let _together = (!alone).then(|| MACHINE.read().unwrap_or_else(PoisonError::into_inner));
     let start = Instant::now();
     arena.mark_logs(&check.full_name());
-    let result = catch_unwind(AssertUnwindSafe(|| without_failed_assertions(arena, check)))
-        .unwrap_or_else(|panic| Err(anyhow::anyhow!("panicked: {}", words_of(&*panic))));
+    let result = watchdog::watch(&arena.cluster, &check.full_name(), check.limit(), || {
+        catch_unwind(AssertUnwindSafe(|| without_failed_assertions(arena, check)))
+            .unwrap_or_else(|panic| Err(anyhow::anyhow!("panicked: {}", words_of(&*panic))))
+    });
     let seconds = start.elapsed().as_secs_f64();
     let result = result.map_err(|error| indented(&format!("{error:#}")) + &arena.log_extract());
     let (word, said) = match &result {

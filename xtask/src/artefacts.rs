@@ -5,12 +5,14 @@
 
 use crate::host::{bindir, is_usual, major, repository, variant};
 use crate::postgres::{only_extensions, own_root};
+use crate::server::succeed;
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
 /// How to compile the extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -59,17 +61,31 @@ pub fn build(profile: Profile) -> Result<PathBuf> {
     library.context("cargo built no libmultimaster.so; is crate-type still cdylib?")
 }
 
+/// Compiles `mtmctl`, once in the life of this process, and returns where it is.
+///
+/// # Errors
+/// When it does not compile.
+pub fn build_mtmctl(profile: Profile) -> Result<&'static Path> {
+    static BUILT: [OnceLock<PathBuf>; 2] = [const { OnceLock::new() }; 2];
+    let built = &BUILT[profile as usize];
+    if let Some(file) = built.get() {
+        return Ok(file);
+    }
+    let file = compile("mtmctl", "mtmctl", profile)?.pop().context("cargo built no mtmctl")?;
+    Ok(built.get_or_init(|| file))
+}
+
 /// Compiles `mtmctl` and puts it into `tree`. Returns where it is.
 ///
 /// # Errors
 /// When it does not compile or cannot be written.
 pub fn stage_mtmctl(profile: Profile, tree: &Path) -> Result<PathBuf> {
-    let built = compile("mtmctl", "mtmctl", profile)?.pop().context("cargo built no mtmctl")?;
+    let built = build_mtmctl(profile)?;
     let place = tree.join("usr/bin");
     std::fs::create_dir_all(&place)
         .with_context(|| format!("cannot create {}", place.display()))?;
     let mtmctl = place.join("mtmctl");
-    replace(&built, &mtmctl)?;
+    replace(built, &mtmctl)?;
     std::fs::set_permissions(&mtmctl, PermissionsExt::from_mode(0o755))?;
     Ok(mtmctl)
 }
@@ -90,7 +106,11 @@ fn compile(package: &str, target: &str, profile: Profile) -> Result<Vec<PathBuf>
         // Its bindings differ: a directory of its own keeps both.
         let feature = format!("pg{}", major());
         command.args(["--no-default-features", "--features", &feature]);
-        command.arg("--target-dir").arg(repository().join(format!("target/pg{}", variant())));
+        let target = repository().join(format!("target/pg{}", variant()));
+        if profile == Profile::Release {
+            copy_dependencies(&target)?;
+        }
+        command.arg("--target-dir").arg(target);
         command.env("PGRX_PG_CONFIG_PATH", bindir().join("pg_config"));
     }
     let output = command.stderr(Stdio::inherit()).output().context("cannot run cargo")?;
@@ -106,6 +126,36 @@ fn compile(package: &str, target: &str, profile: Profile) -> Result<Vec<PathBuf>
         .flat_map(|message| message["filenames"].as_array().cloned().unwrap_or_default())
         .filter_map(|name| name.as_str().map(PathBuf::from));
     Ok(files.collect())
+}
+
+/// Lets a new target directory begin with the dependencies of the usual release build, if there is one.
+///
+/// # Errors
+/// When they cannot be copied.
+pub fn copy_dependencies(target: &Path) -> Result<()> {
+    let (from, to) = (repository().join("target/release"), target.join("release"));
+    if to.exists() || !from.exists() {
+        return Ok(());
+    }
+    let lock = std::fs::File::create(from.join(".cargo-lock"))?;
+    lock.lock().context("cannot wait for cargo")?;
+    if to.exists() {
+        return Ok(());
+    }
+    let new = to.with_extension("new");
+    let _ = std::fs::remove_dir_all(&new);
+    std::fs::create_dir_all(&new).with_context(|| format!("cannot create {}", new.display()))?;
+    let mut copy = Command::new("cp");
+    copy.arg("-a").args([".fingerprint", "build", "deps"].map(|part| from.join(part))).arg(&new);
+    succeed(copy, "cp")?;
+    // For our own crates cargo goes by the times of files: it would take them for those of an older commit.
+    for entry in std::fs::read_dir(new.join(".fingerprint"))? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("mtm") {
+            std::fs::remove_dir_all(entry.path())?;
+        }
+    }
+    std::fs::rename(&new, &to).with_context(|| format!("cannot create {}", to.display()))
 }
 
 /// Settings that make a server load extensions from `tree`.

@@ -2,7 +2,7 @@
 //!
 //! A layer that fails does not stop the others. What each command said is kept in a file.
 
-use crate::artefacts::Profile;
+use crate::artefacts::{Profile, build, build_mtmctl};
 use crate::host::{NEWEST, default_directory, repository, this_program, yield_to_others};
 use crate::suite::{Plan, Reuse, Tally};
 use anyhow::{Context, Result, bail};
@@ -164,20 +164,27 @@ fn run_all(options: &Options, logs: Logs) -> Tally {
     let mut sum = Tally::default();
     std::thread::scope(|scope| {
         let quiet = Logs { directory: logs.directory.clone(), shown: false };
+        let (building, built) = std::sync::mpsc::channel::<()>();
         let beside = scope.spawn(move || {
             // Whoever misses one afterwards says so.
             let _ = crate::packages::ensure_for_tests();
             yield_to_others();
             let mut sum = run_timed(Layer::Loom, options, &quiet);
-            // Compiled by the time its checks are due; these count it.
+            // Made by the time their checks are due; these count them.
+            let _ = crate::install::prepare();
+            let _ = built.recv();
             let _ = newest_package(options, &quiet);
             for layer in [Layer::Sim, Layer::Tla] {
                 sum.add(run_timed(layer, options, &quiet));
             }
             sum
         });
-        let layers = [Layer::Unit, Layer::Cluster, Layer::Torture, Layer::Package, Layer::Newest];
-        for layer in layers {
+        sum.add(run_timed(Layer::Unit, options, &logs));
+        // Other builds begin with copies of these, and no check is to wait for a compiler that yields to it.
+        let _ = Profile::choose(options.profile)
+            .and_then(|profile| build(profile).and_then(|_| build_mtmctl(profile)));
+        drop(building);
+        for layer in [Layer::Cluster, Layer::Torture, Layer::Package, Layer::Newest] {
             sum.add(run_timed(layer, options, &logs));
         }
         sum.add(beside.join().unwrap_or_else(|_| failed("a layer panicked".to_owned())));

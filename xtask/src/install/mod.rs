@@ -6,8 +6,9 @@ use crate::host::{default_directory, is_root, repository};
 use crate::server::{said_by, succeed};
 use crate::suite::Tally;
 use anyhow::{Context, Result, ensure};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 /// The machines, their network and what must be true of them.
 const MACHINES: &str = include_str!("machines.sh");
@@ -24,16 +25,11 @@ const REPLACING: &str = "## Replacing a node";
 /// # Errors
 /// With all that was said when a step fails.
 pub fn run(profile: Profile) -> Result<Option<Tally>> {
-    if !is_root() {
+    let Some(root) = prepare()? else {
         println!("Not tried: only root can make machines of their own.");
         return Ok(None);
-    }
-    crate::packages::ensure_for_machines()?;
+    };
     let home = default_directory("install")?;
-    let root = home.join("debian");
-    if !root.exists() {
-        debian(&home, &root)?;
-    }
     let package = crate::deb::make(profile, &home.join("package"))?.deb;
     let steps = steps_in("README.md", SECTION, 3)?;
     let joining = steps_in("docs/operations.md", JOINING, 2)?;
@@ -63,6 +59,25 @@ pub fn run(profile: Profile) -> Result<Option<Tally>> {
     }
     std::fs::remove_dir_all(&work)?;
     Ok(Some(tally))
+}
+
+/// The machines' root directory, which is made unless it is there. Nothing if that needs root.
+///
+/// # Errors
+/// When it cannot be made.
+pub fn prepare() -> Result<Option<PathBuf>> {
+    static MAKING: Mutex<()> = Mutex::new(());
+    if !is_root() {
+        return Ok(None);
+    }
+    let _making = MAKING.lock().unwrap_or_else(PoisonError::into_inner);
+    crate::packages::ensure_for_machines()?;
+    let home = default_directory("install")?;
+    let root = home.join("debian");
+    if !root.exists() {
+        debian(&home, &root)?;
+    }
+    Ok(Some(root))
 }
 
 /// A Debian with `PostgreSQL` and nothing else.

@@ -4,7 +4,7 @@ use super::arena::Arena;
 use super::checks;
 use super::failover::{GO_ON_WITHIN, all_online};
 use super::mtmctl::mtmctl;
-use crate::artefacts::{Profile, stage_mtmctl};
+use crate::artefacts::stage_mtmctl;
 use crate::cluster::Kind;
 use crate::host::{as_server, give_to_server, repository};
 use crate::server::{DATABASE, Server, free_ports};
@@ -42,7 +42,7 @@ pub(super) fn run(command: &mut Command) -> Result<Running> {
 }
 
 pub(super) fn tool(a: &Arena) -> Result<PathBuf> {
-    stage_mtmctl(Profile::Dev, &a.cluster.dir.join("tree"))
+    stage_mtmctl(a.profile, &a.cluster.dir.join("tree"))
 }
 
 /// `mtmctl serve` beside a node.

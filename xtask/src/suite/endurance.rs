@@ -8,7 +8,7 @@ use super::failover::{GO_ON_WITHIN, all_is_well, all_online};
 use super::joining::{admin, equal, free_port, own_cluster, seconds};
 use super::load::{Plan, under_load};
 use super::mtmctl::{done, join};
-use crate::artefacts::{Profile, stage_mtmctl};
+use crate::artefacts::stage_mtmctl;
 use crate::server::Server;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// each fourth one works until its successor has joined.
 fn forty_replacements(a: &Arena) -> Result<()> {
     let mut own = own_cluster(a, "forty")?;
-    let tool = stage_mtmctl(Profile::Dev, &own.cluster.dir.join("tree"))?;
+    let tool = stage_mtmctl(a.profile, &own.cluster.dir.join("tree"))?;
     let mut spare = Server::new(0, &own.cluster.dir.join("spare"), free_port(&own)?);
     spare.make_home()?;
     let (mut numbers, mut longest, mut rows) = (Vec::new(), Duration::ZERO, 0);

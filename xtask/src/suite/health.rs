@@ -5,7 +5,7 @@ use super::checks;
 use super::failing::said_since;
 use super::failover::{GO_ON_WITHIN, all_online};
 use super::mtmctl::mtmctl;
-use crate::artefacts::{Profile, stage_mtmctl};
+use crate::artefacts::stage_mtmctl;
 use crate::cluster::Kind;
 use crate::server::{DATABASE, Server};
 use crate::wait::until;
@@ -33,7 +33,7 @@ fn says_what_is_wrong(a: &Arena) -> Result<()> {
     }
     let well = ["ok 3 of 3 nodes are online", "1 ok online", "2 ok online", "3 ok online"];
     says(a, &well)?;
-    let tool = stage_mtmctl(Profile::Dev, &a.cluster.dir.join("tree"))?;
+    let tool = stage_mtmctl(a.profile, &a.cluster.dir.join("tree"))?;
     let one = a.cluster.node(1)?;
     let (code, said) = mtmctl(&tool, &["status", &one.conninfo()])?;
     ensure!(

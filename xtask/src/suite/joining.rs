@@ -6,7 +6,7 @@ use super::checks;
 use super::failover::{GO_ON_WITHIN, all_is_well, all_online};
 use super::load::{Plan, Running, under_load};
 use super::mtmctl::mtmctl;
-use crate::artefacts::{Profile, stage_mtmctl};
+use crate::artefacts::stage_mtmctl;
 use crate::cluster::Kind;
 use crate::host::{as_server, give_to_server};
 use crate::server::{DATABASE, Server, said_by};
@@ -37,7 +37,7 @@ const SERIAL: &str = "INSERT INTO j_serial(client) VALUES ($)";
 fn who_replaces_looks_before_it_drops(a: &Arena) -> Result<()> {
     let own = own_cluster(a, "numbers")?;
     let (one, three) = (own.cluster.node(1)?.clone(), own.cluster.node(3)?.clone());
-    let tool = stage_mtmctl(Profile::Dev, &own.cluster.dir.join("tree"))?;
+    let tool = stage_mtmctl(a.profile, &own.cluster.dir.join("tree"))?;
     let replaces = || -> Result<String> {
         let (from, data) = (one.conninfo(), three.data.display().to_string());
         let arguments = [

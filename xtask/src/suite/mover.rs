@@ -2,7 +2,7 @@
 
 use super::arena::{Arena, flat};
 use super::shop::SCHEMA;
-use crate::artefacts::{Profile, stage_mtmctl};
+use crate::artefacts::stage_mtmctl;
 use crate::cluster::{Cluster, Kind};
 use crate::host::{as_server, bindir};
 use crate::wait::until;
@@ -66,7 +66,7 @@ pub(super) struct Mover {
 impl Mover {
     /// From the first node of one side to that of the other.
     pub(super) fn new(a: &Arena, old: &Cluster, new: &Cluster) -> Result<Self> {
-        let tool = stage_mtmctl(Profile::Dev, &a.cluster.dir.join("tree"))?;
+        let tool = stage_mtmctl(a.profile, &a.cluster.dir.join("tree"))?;
         let (from, to) = (old.node(1)?.conninfo(), new.node(1)?.conninfo());
         Ok(Self { tool, from, to, programs: bindir() })
     }

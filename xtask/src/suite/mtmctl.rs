@@ -6,7 +6,7 @@ use super::checks;
 use super::failover::{GO_ON_WITHIN, all_online};
 use super::joining::{PAUSE, admin, equal, free_port, own_cluster, seconds};
 use super::load::{Plan, under_load};
-use crate::artefacts::{Profile, stage_mtmctl};
+use crate::artefacts::stage_mtmctl;
 use crate::host::as_server;
 use crate::server::{DATABASE, Server, free_ports};
 use crate::wait::until;
@@ -50,7 +50,7 @@ fn refused(mut command: Command) -> Result<String> {
 /// again; another one's disk is lost, and one command brings it back; a third one is taken out.
 fn joins_and_replaces(a: &Arena) -> Result<()> {
     let mut own = own_cluster(a, "mtmctl")?;
-    let tool = stage_mtmctl(Profile::Dev, &own.cluster.dir.join("tree"))?;
+    let tool = stage_mtmctl(a.profile, &own.cluster.dir.join("tree"))?;
     let port = free_port(&own)?;
     let new = Server::new(4, &own.cluster.dir.join("node4"), port);
     new.make_home()?;
@@ -147,7 +147,7 @@ fn joins_and_replaces(a: &Arena) -> Result<()> {
 
 /// Nothing is removed, or begun, that cannot succeed.
 fn says_what_is_wrong(a: &Arena) -> Result<()> {
-    let tool = stage_mtmctl(Profile::Dev, &a.cluster.dir.join("tree"))?;
+    let tool = stage_mtmctl(a.profile, &a.cluster.dir.join("tree"))?;
     let (one, three) = (a.cluster.node(1)?, a.cluster.node(3)?);
     let with = |arguments: &[&str]| -> Result<String> {
         let mut command = join(&tool, one, three)?;
@@ -171,7 +171,7 @@ fn says_what_is_wrong(a: &Arena) -> Result<()> {
 
 /// Whoever runs it on a node, as the manual says, names neither the node nor its database.
 fn finds_the_database(a: &Arena) -> Result<()> {
-    let tool = stage_mtmctl(Profile::Dev, &a.cluster.dir.join("tree"))?;
+    let tool = stage_mtmctl(a.profile, &a.cluster.dir.join("tree"))?;
     let one = a.cluster.node(1)?;
     let command = |arguments: &[&str]| -> Result<Command> {
         let mut command = as_server(&tool)?;

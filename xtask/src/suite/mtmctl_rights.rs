@@ -3,7 +3,7 @@
 use super::arena::Arena;
 use super::checks;
 use super::mtmctl::mtmctl;
-use crate::artefacts::{Profile, stage_mtmctl};
+use crate::artefacts::stage_mtmctl;
 use crate::cluster::{Cluster, Kind};
 use crate::host::bindir;
 use crate::server::DATABASE;
@@ -59,7 +59,7 @@ impl Owned {
     }
 
     fn of_kind(a: &Arena, name: &str, kind: Kind) -> Result<Self> {
-        let tool = stage_mtmctl(Profile::Dev, &a.cluster.dir.join("tree"))?;
+        let tool = stage_mtmctl(a.profile, &a.cluster.dir.join("tree"))?;
         let server = a.cluster.beside(name, kind, 1, &[("wal_level", "logical")])?;
         server.session(1)?.run(&format!(
             "CREATE ROLE ctl_owner LOGIN; ALTER DATABASE {DATABASE} OWNER TO ctl_owner"

@@ -4,7 +4,7 @@ use super::arena::Arena;
 use super::checks;
 use super::failing::admin;
 use super::joining::{base_backup, free_port};
-use crate::artefacts::{Profile, stage_mtmctl};
+use crate::artefacts::stage_mtmctl;
 use crate::cluster::Kind;
 use crate::server::{DATABASE, Server};
 use crate::session::Session;
@@ -287,7 +287,7 @@ fn no_password_is_seen(a: &Arena) -> Result<()> {
         return Ok(());
     }
     let mut own = alone(a, "ord-seen")?;
-    let tool = stage_mtmctl(Profile::Dev, &own.cluster.dir.join("tree"))?;
+    let tool = stage_mtmctl(a.profile, &own.cluster.dir.join("tree"))?;
     let one = own.cluster.node(1)?.clone();
     own.run(1, "CREATE ROLE ord_monitor LOGIN IN ROLE pg_monitor")?;
     let monitor = open(&one, "ord_monitor", "application_name=mtm_admin")?;

@@ -4,7 +4,7 @@
 use super::arena::Arena;
 use super::checks;
 use super::mtmctl::mtmctl;
-use crate::artefacts::{Profile, stage_mtmctl};
+use crate::artefacts::stage_mtmctl;
 use crate::cluster::{Kind, create_database};
 use crate::host::give_to_server;
 use crate::server::{DATABASE, Server, free_ports, succeed};
@@ -264,7 +264,7 @@ fn written_by_mtmctl(a: &Arena) -> Result<()> {
         ("output_plugin_libraries", "pgoutput"),
     ];
     let trio = Trio::start(a, [&[], wrong, &[]])?;
-    let tool = stage_mtmctl(Profile::Dev, &a.cluster.dir.join("tree"))?;
+    let tool = stage_mtmctl(a.profile, &a.cluster.dir.join("tree"))?;
     let conninfos: Vec<_> = trio.servers.iter().map(Server::conninfo).collect();
     let check = |more: &[&str]| {
         let named = conninfos.iter().map(String::as_str);

@@ -61,7 +61,7 @@ struct Release {
 }
 
 impl Release {
-    /// Builds `commit` below `home`, apart from this build: nothing is shared but cargo's registry.
+    /// Builds `commit` below `home`, apart from this build: only dependencies are taken from that.
     fn build(commit: &str, home: &Path) -> Result<Self> {
         let sources = home.join("sources");
         std::fs::create_dir_all(&sources)?;
@@ -74,18 +74,21 @@ impl Release {
         succeed(unpack, "tar")?;
 
         let target = home.join("target");
+        artefacts::copy_dependencies(&target)?;
         let mut cargo = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".into()));
         cargo.current_dir(&sources).env("CARGO_TARGET_DIR", &target);
-        cargo.args(["build", "--package", "mtm-ext", "--locked"]);
-        for setting in
-            ["opt-level=0", "debug=false", "incremental=false", "package.'*'.opt-level=0"]
-        {
-            cargo.arg("--config").arg(format!("profile.dev.{setting}"));
+        cargo.args(["build", "--package", "mtm-ext", "--locked", "--release"]);
+        for own in ["core", "dmq", "ext", "generations", "logrep", "node", "paxos"] {
+            for setting in
+                ["opt-level=0", "debug=false", "debug-assertions=true", "overflow-checks=true"]
+            {
+                cargo.arg("--config").arg(format!("profile.release.package.mtm-{own}.{setting}"));
+            }
         }
         eprintln!("Building the release of commit {commit}");
         let built = cargo.stdin(Stdio::null()).stderr(Stdio::inherit()).status()?;
         ensure!(built.success(), "the release of commit {commit} does not compile");
-        let library = target.join("debug/libmultimaster.so");
+        let library = target.join("release/libmultimaster.so");
         Ok(Self { home: home.to_path_buf(), sources, library })
     }
 

@@ -17,6 +17,7 @@ mod last_value;
 mod pg_dump;
 pub(crate) mod position_view;
 mod setval;
+mod transaction_end;
 
 use crate::pg::spi::Spi;
 pub(crate) use catalog_view::init;
@@ -27,6 +28,7 @@ pub(crate) use exchange::{
     identity_changes, identity_sources, like_identity, pass, position_as_text,
     refuse_native_setval,
 };
+pub(crate) use transaction_end::transaction_ended;
 
 use crate::ddl::{Touched, emit_about_new, publications, share, unnoted};
 use crate::pg::catalog::{names, qualified_name};
@@ -202,13 +204,6 @@ pub(crate) fn adjust_touched(touched: &Touched, announce: bool) {
             emit_about_new(relid, &standing_at(relid, at));
         }
     }
-}
-
-/// The transaction has ended.
-pub(crate) fn transaction_ended(committed: bool) {
-    exchange::transaction_ended(committed);
-    setval::transaction_ended(committed);
-    carried::forget();
 }
 
 /// Gives a sequence back the definition its user knows, until it is adjusted again. `restarts` is whether the statement

@@ -56,7 +56,7 @@ impl SequenceRow {
     pub fn is_reached(self, share: &Definition, whole: Position, own: Position) -> bool {
         let (from, to) = (self.whole(), whole.last);
         // To hand out its own last value again, a node needs no other one to move.
-        let gives_it_back = self.behind == Some(to) && !whole.called;
+        let gives_it_back = to == from.last && from.called && !whole.called && own != whole;
         share.later(to, from.last) == to && !gives_it_back || !from.called && own == self.own
     }
 

@@ -7,3 +7,10 @@ pub(crate) fn transaction_ended(committed: bool) {
     setval::transaction_ended(committed);
     carried::forget();
 }
+
+/// Its outcome is open. To tell of a value twice does no harm, to set others back twice does.
+pub(crate) fn transaction_prepared() {
+    exchange::transaction_ended(false);
+    setval::transaction_ended(true);
+    carried::forget();
+}

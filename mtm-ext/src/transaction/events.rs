@@ -88,7 +88,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             statement_retry::ended(false);
             super::upserts::forget();
             unmark_replicable();
-            sequences::transaction_ended(false);
+            sequences::transaction_prepared();
             ddl::lock_holders::transaction_ended();
             (callbacks().rows_released)();
         }

@@ -20,6 +20,7 @@ checks!("last_values":
     reading_it_is_no_write,
     looking_at_the_next_one_sets_nobody_back,
     setting_it_back_is_repeated,
+    but_sets_back_only_once,
     a_whole_step_follows_what_is_set,
     it_outlasts_other_options,
 );
@@ -175,12 +176,28 @@ fn setting_it_back_is_repeated(a: &Arena) -> Result<()> {
         one.run(&sql)?;
         a.expect("SELECT last_value FROM lv_again", "11")?;
     }
-    // Once it is committed, the same call is no step back any more.
-    let (two, draw) = (session(a, 2)?, "SELECT nextval('lv_again')");
-    one.run(&format!("BEGIN; {set}"))?;
-    let first = two.one(&format!("BEGIN; {draw}"))?;
-    one.run("COMMIT")?;
-    ensure!(two.one(draw)? != first, "{first} comes twice");
+    Ok(())
+}
+
+/// Once it is committed, the same call is no step back any more.
+fn but_sets_back_only_once(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE lv_once")?;
+    let (one, set) = (session(a, 1)?, "SELECT setval('lv_once', 11)");
+    let (two, draw) = (session(a, 2)?, "SELECT nextval('lv_once')");
+    let may_prepare = one.one("SHOW max_prepared_transactions")? != "0";
+    let two_phases =
+        may_prepare.then_some("PREPARE TRANSACTION 'user-lv'; COMMIT PREPARED 'user-lv'");
+    for end in ["COMMIT"].into_iter().chain(two_phases) {
+        for sql in
+            format!("SELECT setval('lv_once', 1000); BEGIN; {set}; {end}; BEGIN; {set}").split(';')
+        {
+            one.run(sql)?;
+        }
+        let first = two.one(&format!("BEGIN; {draw}"))?;
+        one.run("COMMIT")?;
+        ensure!(two.one(draw)? != first, "{first} comes twice after {end}");
+        two.run("COMMIT")?;
+    }
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use super::stream_reader::Slot;
 use crate::cluster::Kind;
 use crate::host::repository;
 use crate::wait::until;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
@@ -52,26 +52,21 @@ fn binary_basetypes(a: &Arena) -> Result<()> {
     let slot = Slot::new(a, 1, "promises")?;
     slot.skip()?;
     let stream = slot.follow()?;
-    let has = |number: i32, text: bool| {
-        a.run(1, &format!("INSERT INTO prom_values VALUES ({number})"))?;
-        let digits = number.to_string().into_bytes();
-        let bytes = if text { digits } else { number.to_be_bytes().to_vec() };
-        until(&format!("{number} comes, as text: {text}"), Duration::from_secs(10), || {
-            let found = stream.bytes()?.windows(bytes.len()).any(|part| part == bytes);
-            Ok(found.then_some(()))
+    // No commit waits for this reader, which gets no rows of a transaction that has ended when it gets there. And it learns
+    // of a setting a moment later. So rows are written until one comes.
+    let one_comes = |what: &str, first: i32, encode: fn(i32) -> Vec<u8>| {
+        let mut last = first;
+        until(what, Duration::from_secs(30), || {
+            last += 1;
+            a.run(1, &format!("INSERT INTO prom_values VALUES ({last})"))?;
+            let read = stream.bytes()?;
+            let has_come = |bytes: Vec<u8>| read.windows(bytes.len()).any(|part| part == bytes);
+            Ok((first..=last).map(encode).any(has_come).then_some(()))
         })
     };
-    has(1_234_567_891, false)?;
+    one_comes("a number comes in binary", 1_234_567_890, |number| number.to_be_bytes().to_vec())?;
     with_setting(a, "binary_basetypes = off", || {
-        // The process that sends learns of it a moment later.
-        let mut last = None;
-        for number in 1_334_567_891..1_334_567_900 {
-            last = Some(has(number, true));
-            if let Some(Ok(())) = last {
-                break;
-            }
-        }
-        last.context("nothing was tried")?
+        one_comes("a number comes as text", 1_334_567_890, |number| number.to_string().into_bytes())
     })
 }
 

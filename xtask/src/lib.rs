@@ -33,6 +33,7 @@ pub mod session;
 pub mod sixteen;
 pub mod soak;
 pub mod sources;
+mod stop_flag;
 pub mod suite;
 pub mod table;
 pub mod torture;

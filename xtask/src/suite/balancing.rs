@@ -9,13 +9,14 @@ use crate::cluster::Kind;
 use crate::host::{as_server, give_to_server, repository};
 use crate::server::{DATABASE, Server, free_ports};
 use crate::session::{Session, SqlError};
+use crate::stop_flag::StopFlag;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 checks!("balancing":
@@ -226,21 +227,23 @@ fn behind_haproxy(a: &Arena) -> Result<()> {
         once()?;
         Ok((served(1)? > 0 && served(2)? > 0 && served(3)? > 0).then_some(()))
     })?;
-    let (stop, done) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let (stop, done) = (StopFlag::default(), AtomicUsize::new(0));
     std::thread::scope(|scope| -> Result<()> {
         let client = scope.spawn(|| -> Result<(), SqlError> {
-            while !stop.load(Ordering::Relaxed) {
+            while !stop.is_set() {
                 once()?;
                 done.fetch_add(1, Ordering::Relaxed);
             }
             Ok(())
         });
-        let drained = mtmctl(&tool, &["drain", "3", &one, "--notice", "5"]);
-        let goal = done.load(Ordering::Relaxed) + 50;
-        let went_on = until("clients go on", GO_ON_WITHIN, || {
-            Ok((done.load(Ordering::Relaxed) > goal || client.is_finished()).then_some(()))
+        let (drained, went_on) = stop.set_after(|| {
+            let drained = mtmctl(&tool, &["drain", "3", &one, "--notice", "5"]);
+            let goal = done.load(Ordering::Relaxed) + 50;
+            let went_on = until("clients go on", GO_ON_WITHIN, || {
+                Ok((done.load(Ordering::Relaxed) > goal || client.is_finished()).then_some(()))
+            });
+            (drained, went_on)
         });
-        stop.store(true, Ordering::Relaxed);
         let client = client.join().expect("no panic in a client");
         let (gone, said) = drained?;
         ensure!(gone == Some(0), "{said}");
@@ -302,10 +305,10 @@ fn behind_pgbouncer(a: &Arena) -> Result<()> {
     let open = || Session::open(&conninfo);
     until("PgBouncer leads to a node", WITHIN, || Ok(open()?.one("SELECT 1").ok()))?;
     let insert = "INSERT INTO b_pooled(node) SELECT my_node_id FROM mtm.status()";
-    let stop = AtomicBool::new(false);
+    let stop = StopFlag::default();
     let lasts = || -> Result<(), SqlError> {
         let client = open()?;
-        while !stop.load(Ordering::Relaxed) {
+        while !stop.is_set() {
             client.run(insert)?;
         }
         Ok(())
@@ -328,8 +331,7 @@ fn behind_pgbouncer(a: &Arena) -> Result<()> {
             ensure!(back == Some(0), "{said}");
             gets_share(3)
         };
-        let done = steps();
-        stop.store(true, Ordering::Relaxed);
+        let done = stop.set_after(steps);
         for client in clients {
             let client = client.join().expect("no panic in a client");
             client.context("a client noticed that a node was drained")?;

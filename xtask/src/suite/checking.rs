@@ -8,9 +8,9 @@ use super::load::{Plan, under_load};
 use crate::cluster::Kind;
 use crate::server::DATABASE;
 use crate::session::{Session, SqlError};
+use crate::stop_flag::StopFlag;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 checks!("checking":
@@ -91,11 +91,10 @@ fn same_under_load(a: &Arena) -> Result<()> {
             anyhow::Ok(())
         };
         // Two at once, and others that end users' prepared transactions.
-        let checked = AtomicBool::new(false);
+        let checked = StopFlag::default();
         let (checks, moved) = Arena::both(
             || {
-                let (one, two) = Arena::both(|| asks(1), || asks(3));
-                checked.store(true, Ordering::Relaxed);
+                let (one, two) = checked.set_after(|| Arena::both(|| asks(1), || asks(3)));
                 one.and(two)
             },
             || prepares(a, &checked),
@@ -112,10 +111,10 @@ fn same_under_load(a: &Arena) -> Result<()> {
 }
 
 /// Moves money in users' two-phase transactions, prepared on one node and committed on another one.
-fn prepares(a: &Arena, stop: &AtomicBool) -> Result<usize> {
+fn prepares(a: &Arena, stop: &StopFlag) -> Result<usize> {
     let (one, two) = (a.on(2)?, a.on(3)?);
     let mut moved = 0;
-    while !stop.load(Ordering::Relaxed) {
+    while !stop.is_set() {
         match one.run(&format!("BEGIN; {TRANSFER}; PREPARE TRANSACTION 'user-c'")) {
             Ok(_) => {
                 two.run("COMMIT PREPARED 'user-c'")?;

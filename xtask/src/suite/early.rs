@@ -9,12 +9,13 @@ use super::load::{Plan, under_load};
 use crate::cluster::{Kind, create_database};
 use crate::server::Server;
 use crate::session::Session;
+use crate::stop_flag::StopFlag;
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use mtm_core::{Gid, LocalXid};
 use mtm_logrep::announcement::{Announcement, KEPT_PREFIX, PREFIX};
 use mtm_logrep::kept::Kept;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 checks!("early":
     nothing_acknowledged_is_lost,
@@ -275,29 +276,29 @@ fn a_standby_hides_nothing(a: &Arena) -> Result<()> {
     standby.configure(&[("port".to_owned(), port.to_string())])?;
     standby.start()?;
     let rows = "SELECT count(*), sum(id) FROM e_rows";
-    let (ends, reads) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let (ends, reads) = (StopFlag::default(), AtomicUsize::new(0));
     let plan = Plan { clients: 6, ..Plan::new("e_rows", &[3]) };
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            while !ends.load(Ordering::Relaxed) {
+            while !ends.is_set() {
                 let read = standby.connect().and_then(|session| session.run(rows));
                 reads.fetch_add(usize::from(read.is_ok()), Ordering::Relaxed);
             }
         });
-        let loaded = under_load(&own, &plan, |load| {
-            for round in 0..MOST_ROUNDS {
-                if round >= ROUNDS && found(&own)? > 0 {
-                    break;
+        ends.set_after(|| {
+            under_load(&own, &plan, |load| {
+                for round in 0..MOST_ROUNDS {
+                    if round >= ROUNDS && found(&own)? > 0 {
+                        break;
+                    }
+                    load.goes_on(&[3], 50, GO_ON_WITHIN)?;
+                    crash(three)?;
+                    three.start()?;
+                    all_online(&own)?;
                 }
-                load.goes_on(&[3], 50, GO_ON_WITHIN)?;
-                crash(three)?;
-                three.start()?;
-                all_online(&own)?;
-            }
-            Ok(())
-        });
-        ends.store(true, Ordering::Relaxed);
-        loaded
+                Ok(())
+            })
+        })
     })?;
     ensure!(reads.load(Ordering::Relaxed) > 0, "nobody could read on the standby");
     ensure!(found(&own)? > 0, "no server was killed in the middle of a commit");

@@ -7,10 +7,10 @@ use super::failover::all_online;
 use crate::cluster::Kind;
 use crate::process;
 use crate::server::DATABASE;
+use crate::stop_flag::StopFlag;
 use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 checks!("large":
@@ -213,20 +213,21 @@ fn walsenders_read_on(a: &Arena) -> Result<()> {
 
 fn small_commits_go_on_meanwhile(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE l_big(id int PRIMARY KEY, v text); CREATE TABLE l_small(id serial PRIMARY KEY)")?;
-    let over = AtomicBool::new(false);
+    let over = StopFlag::default();
     let (big, small) = Arena::both(
-        || -> Result<()> {
-            let answer = a
-                .on(1)
-                .map(|session| session.patience(Duration::from_secs(180)))
-                .and_then(|session| Ok(session.run("INSERT INTO l_big SELECT g, repeat('x', 50) FROM generate_series(1, 500000) g")?));
-            over.store(true, Ordering::SeqCst);
-            answer.map(drop)
+        || {
+            over.set_after(|| -> Result<()> {
+                let rows = "SELECT g, repeat('x', 50) FROM generate_series(1, 500000) g";
+                a.on(1)?
+                    .patience(Duration::from_secs(180))
+                    .run(&format!("INSERT INTO l_big {rows}"))?;
+                Ok(())
+            })
         },
         || -> Result<(u64, Duration)> {
             let session = a.on(2)?.patience(Duration::from_secs(120));
             let (mut count, mut worst) = (0, Duration::ZERO);
-            while !over.load(Ordering::SeqCst) {
+            while !over.is_set() {
                 let start = Instant::now();
                 session.run("INSERT INTO l_small DEFAULT VALUES")?;
                 worst = worst.max(start.elapsed());

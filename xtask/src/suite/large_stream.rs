@@ -4,12 +4,12 @@
 use super::arena::Arena;
 use super::checks;
 use super::cut::Cut;
+use crate::stop_flag::StopFlag;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 checks!("large_stream":
@@ -393,13 +393,13 @@ fn small_ones_on_the_origin(a: &Arena) -> Result<()> {
 
 /// How long the slowest of the small transactions on two nodes took beside a large one.
 fn slowest_small_one(a: &Arena, round: u32) -> Result<Duration> {
-    let over = AtomicBool::new(false);
+    let over = StopFlag::default();
     let small = |id: usize| {
         let over = &over;
         move || -> Result<(u64, Duration)> {
             let session = a.on(id)?.patience(PATIENCE);
             let (mut count, mut worst) = (0, Duration::ZERO);
-            while !over.load(Ordering::SeqCst) {
+            while !over.is_set() {
                 let start = Instant::now();
                 session.run("INSERT INTO ls_small DEFAULT VALUES")?;
                 worst = worst.max(start.elapsed());
@@ -414,9 +414,7 @@ fn slowest_small_one(a: &Arena, round: u32) -> Result<Duration> {
             round * 500_000 + 1,
             (round + 1) * 500_000,
         );
-        let result = run(a, 1, &rows);
-        over.store(true, Ordering::SeqCst);
-        result
+        over.set_after(|| run(a, 1, &rows))
     };
     let (result, (one, two)) = Arena::both(large, || Arena::both(small(1), small(2)));
     result?;

@@ -2,10 +2,10 @@
 
 use super::arena::Arena;
 use crate::session::{Session, SqlError};
+use crate::stop_flag::StopFlag;
 use crate::wait::until;
 use anyhow::{Result, ensure};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// What clients were told is true afterwards: acknowledged rows are there, refused ones are not.
@@ -105,7 +105,7 @@ impl<'a> Plan<'a> {
 /// A load while it runs.
 #[derive(Debug)]
 pub(crate) struct Running {
-    stop: AtomicBool,
+    stop: StopFlag,
     /// Acknowledged writes by node.
     counts: Vec<AtomicUsize>,
 }
@@ -164,7 +164,7 @@ pub(crate) fn under_load<R>(
     body: impl FnOnce(&Running) -> Result<R>,
 ) -> Result<(Report, R)> {
     let running = Running {
-        stop: AtomicBool::new(false),
+        stop: StopFlag::default(),
         counts: (0..a.ids().into_iter().max().unwrap_or(0)).map(|_| AtomicUsize::new(0)).collect(),
     };
     let (reports, result) = std::thread::scope(|scope| {
@@ -176,10 +176,7 @@ pub(crate) fn under_load<R>(
                 scope.spawn(move || write(a, plan, client, node, running))
             })
             .collect();
-        // The scope waits for the clients, also after a panic.
-        let result = catch_unwind(AssertUnwindSafe(|| body(&running)));
-        running.stop.store(true, Ordering::Relaxed);
-        let result = result.unwrap_or_else(|panic| resume_unwind(panic));
+        let result = running.stop.set_after(|| body(&running));
         let reports: Vec<Report> =
             threads.into_iter().map(|t| t.join().expect("no panic in a client")).collect();
         (reports, result)
@@ -200,7 +197,7 @@ fn write(a: &Arena, plan: &Plan<'_>, client: usize, node: usize, running: &Runni
     let first = i32::try_from(client * 1_000_000).unwrap_or(0);
     let before = plan.before.replace('$', &client.to_string());
     for row in first.. {
-        if running.stop.load(Ordering::Relaxed) {
+        if running.stop.is_set() {
             break;
         }
         if session.is_none() {

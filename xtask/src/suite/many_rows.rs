@@ -3,8 +3,8 @@
 use super::arena::Arena;
 use super::checks;
 use super::value_waits::{after, are_duplicates, passes};
+use crate::stop_flag::StopFlag;
 use anyhow::{Result, ensure};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 checks!("many_rows":
     the_last_row_of_many_is_waited_for,
@@ -69,10 +69,10 @@ fn a_savepoint_frees_many_rows(a: &Arena) -> Result<()> {
 /// Within BEGIN, so that the server repeats nothing. A small one has one row, so there is no deadlock.
 fn a_batch_job_beside_small_transactions_refuses_nobody(a: &Arena) -> Result<()> {
     table(a, "mr_job", 3_000)?;
-    let is_done = AtomicBool::new(false);
+    let is_done = StopFlag::default();
     let small = |node: usize| -> Result<u32> {
         let (session, mut n) = (a.on(node)?, 0);
-        while !is_done.load(Ordering::Relaxed) {
+        while !is_done.is_set() {
             let id = 1 + (n * 617 + node as u32) % 3_000;
             session.run(&format!("BEGIN; UPDATE mr_job SET v = v + 1 WHERE id = {id}; COMMIT"))?;
             n += 1;
@@ -81,10 +81,11 @@ fn a_batch_job_beside_small_transactions_refuses_nobody(a: &Arena) -> Result<()>
     };
     let updates = std::thread::scope(|scope| -> Result<u32> {
         let clients = [1, 2, 3].map(|node| scope.spawn(move || small(node)));
-        let job = (0..9).try_for_each(|turn| {
-            a.run(1 + turn % 3, "BEGIN; UPDATE mr_job SET v = v + 1; COMMIT").map(drop)
+        let job = is_done.set_after(|| {
+            (0..9).try_for_each(|turn| {
+                a.run(1 + turn % 3, "BEGIN; UPDATE mr_job SET v = v + 1; COMMIT").map(drop)
+            })
         });
-        is_done.store(true, Ordering::Relaxed);
         let updates = clients.into_iter().map(|client| client.join().expect("no panic")).sum();
         job.and(updates)
     })?;

@@ -7,9 +7,9 @@ use super::failing::{admin, all_are_online, said_since};
 use super::no_more_rights::{role, session_of, without_three};
 use crate::cluster::Kind;
 use crate::session::Session;
+use crate::stop_flag::StopFlag;
 use crate::wait::until;
 use anyhow::{Result, ensure};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 checks!("on_the_side":
@@ -349,10 +349,10 @@ fn domains_beside_names(a: &Arena) -> Result<()> {
          CREATE DOMAIN d AS int CHECK (f(VALUE)); CREATE TYPE p AS (r regprocedure, x d);
          CREATE TABLE t(id int PRIMARY KEY, v p[])"
     ))?;
-    let (busy, done) = (session_of(a, 2, "ots_ida")?, AtomicBool::new(false));
+    let (busy, done) = (session_of(a, 2, "ots_ida")?, StopFlag::default());
     let (changed, inserted) = Arena::both(
         || -> Result<()> {
-            while !done.load(Ordering::Relaxed) {
+            while !done.is_set() {
                 busy.run("CREATE TEMP TABLE passing(v int CHECK (v > 0)) ON COMMIT DROP")?;
             }
             Ok(())
@@ -364,9 +364,7 @@ fn domains_beside_names(a: &Arena) -> Result<()> {
                 ))
                 .map(drop)
             };
-            let inserted = (0..4).try_for_each(insert);
-            done.store(true, Ordering::Relaxed);
-            inserted
+            done.set_after(|| (0..4).try_for_each(insert))
         },
     );
     inserted?;

@@ -10,6 +10,7 @@ use crate::cluster::Kind;
 use crate::host::{as_server, client};
 use crate::server::{DATABASE, Life, Server};
 use crate::session::{Session, SqlError};
+use crate::stop_flag::StopFlag;
 use crate::torture::net::Way;
 use crate::torture::servers::{Servers, Wanted};
 use crate::wait::until;
@@ -18,7 +19,6 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 checks!("partition":
@@ -451,12 +451,12 @@ impl Told {
 fn client_of(
     net: &Net,
     node: usize,
-    stop: &AtomicBool,
+    stop: &StopFlag,
     told: &Mutex<Told>,
     mut ask: impl FnMut(&Session) -> Result<(), SqlError>,
 ) {
     let mut session = None;
-    while !stop.load(Ordering::Relaxed) {
+    while !stop.is_set() {
         if session.is_none() {
             session = net.on(node).ok();
         }
@@ -481,7 +481,7 @@ fn watched(
     readers: &[usize],
     body: impl FnOnce(&Mutex<Told>) -> Result<()>,
 ) -> Result<Told> {
-    let (stop, told) = (AtomicBool::new(false), Mutex::new(Told::default()));
+    let (stop, told) = (StopFlag::default(), Mutex::new(Told::default()));
     let lock = || told.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -509,9 +509,7 @@ fn watched(
                 }
             });
         }
-        let result = more_writes(&told, 20).and_then(|()| body(&told));
-        stop.store(true, Ordering::Relaxed);
-        result
+        stop.set_after(|| more_writes(&told, 20).and_then(|()| body(&told)))
     })?;
     Ok(told.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner))
 }

@@ -6,9 +6,9 @@ use super::checks;
 use super::failover::all_online;
 use super::row_waits::while_waits;
 use crate::session::{Session, SqlError};
+use crate::stop_flag::StopFlag;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 checks!("schema_waits":
@@ -419,13 +419,13 @@ fn one_at_most_loses(
 /// All nodes write without a pause, and change the table in turns. Nobody is refused.
 fn not_for_ever_under_load(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE sw_load(id int PRIMARY KEY, v int)")?;
-    let ends = &AtomicBool::new(false);
+    let ends = &StopFlag::default();
     let write = |id: usize, n: usize| -> Result<usize> {
         let session = a.on(id)?.patience(SOON);
         let row = 10 * id + n;
         session.run(&format!("INSERT INTO sw_load VALUES ({row}, 0)"))?;
         let mut written = 0;
-        while !ends.load(Ordering::Relaxed) {
+        while !ends.is_set() {
             let update = format!("UPDATE sw_load SET v = v + 1 WHERE id = {row}");
             session.run(&format!("BEGIN; {update}; {update}; COMMIT"))?;
             written += 2;
@@ -457,9 +457,8 @@ fn not_for_ever_under_load(a: &Arena) -> Result<()> {
             .collect();
         let changers: Vec<_> =
             a.ids().into_iter().map(|id| scope.spawn(move || change(id))).collect();
-        let changed: Vec<_> =
-            changers.into_iter().map(|one| one.join().expect("no panic")).collect();
-        ends.store(true, Ordering::Relaxed);
+        let changed: Vec<_> = ends
+            .set_after(|| changers.into_iter().map(|one| one.join().expect("no panic")).collect());
         let mut sum = 0;
         for writer in writers {
             sum += writer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;

@@ -3,9 +3,10 @@
 use super::arena::{Arena, is_retryable};
 use crate::cluster::Cluster;
 use crate::session::Session;
+use crate::stop_flag::StopFlag;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -48,7 +49,7 @@ pub(super) const SCHEMA: &str = "CREATE ROLE shop_reader; CREATE ROLE shop_app L
 /// The clients, while they write.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
-    stop: AtomicBool,
+    stop: StopFlag,
     /// How many commits each was told of, and on which side the last one.
     told: [(AtomicUsize, AtomicUsize); CLIENTS],
 }
@@ -72,7 +73,7 @@ impl Clients {
         let (commits, last_on) = &self.told[client];
         let (mut on, mut session) = (0, None::<Session>);
         let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
-        while !self.stop.load(Relaxed) {
+        while !self.stop.is_set() {
             let nodes = &sides[on % sides.len()].nodes;
             if session.is_none() {
                 session = nodes[client % nodes.len()].connect().ok();
@@ -126,8 +127,7 @@ pub(super) fn under_load(
         let clients = &clients;
         let each = (0..CLIENTS).map(|client| scope.spawn(move || clients.write(client, sides)));
         let each: Vec<_> = each.collect();
-        let result = clients.write_on(0).and_then(|()| work(clients));
-        clients.stop.store(true, Relaxed);
+        let result = clients.stop.set_after(|| clients.write_on(0).and_then(|()| work(clients)));
         let waits = each.into_iter().map(|client| client.join().expect("no panic in a client"));
         (waits.collect::<Result<Vec<_>>>(), result)
     });

@@ -190,6 +190,13 @@ impl Definition {
         self.first_from(share, i128::from(edge))
     }
 
+    /// The last value of the class within the limits.
+    pub fn lap_end(&self, share: Share) -> Option<i64> {
+        let limit = i128::from(self.later(self.min, self.max));
+        let others = (self.modulus(share) - 1) * i128::from(self.increment.signum());
+        self.first_from(share, limit - others)
+    }
+
     /// What the node's catalog must say so that the server's own `nextval` stays in the class.
     ///
     /// Only a cycle needs its lower limit (upper, if descending) moved: that is where the server
@@ -451,6 +458,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_lap_ends_with_the_last_value_of_the_class(d in definition(), node in 1..=5_u8) {
+            let own = (d.min..=d.max).filter(|value| d.owns(share(node, 5), *value));
+            prop_assert_eq!(d.lap_end(share(node, 5)), own.reduce(|one, other| d.later(one, other)));
+        }
+
         /// What ALTER SEQUENCE does to a used sequence: every node goes past what any has used.
         #[test]
         fn a_new_definition_brings_nothing_again(

@@ -250,17 +250,30 @@ pub(crate) fn announce_used(all: bool) -> bool {
         if share().is_none() || !is_permanent_sequence(relid) {
             continue;
         }
-        let (at, own) = (last_value::read(relid), definition(relid));
-        if own.cycle || !at.called {
-            continue;
-        }
-        let last = if all { Some(at.last) } else { news(relid, &own, at.last) };
+        let own = definition(relid);
+        let Some(drawn) = last_drawn(relid, &own) else { continue };
+        let last = if all { Some(drawn) } else { news(relid, &own, drawn) };
         let Some(last) = last else { continue };
         let (schema, name) = names(relid);
         emit_about(relid, &Message::Floor { schema, name, last, strict: false });
         said = true;
     }
     said
+}
+
+/// A bound of the values that this node has handed out; none for a cycle.
+fn last_drawn(relid: pg_sys::Oid, own: &Definition) -> Option<i64> {
+    let at = last_value::read(relid);
+    if own.cycle || !at.called {
+        return None;
+    }
+    // A node without values stands at the limit, which may be another one's and still free.
+    if at.last == own.later(own.min, own.max)
+        && let Some(record) = recorded(relid)
+    {
+        return record.user.lap_end(record.share);
+    }
+    Some(at.last)
 }
 
 /// What the others are to leave out now that this node has come to `last`, unless this session has told them.

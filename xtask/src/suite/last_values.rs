@@ -128,9 +128,15 @@ fn setting_it_with_an_old_snapshot(a: &Arena) -> Result<()> {
 
 fn the_last_value_is_given_back(a: &Arena) -> Result<()> {
     let (one, draw) = (session(a, 1)?, "SELECT nextval('lv_back')");
-    one.run(&format!("CREATE SEQUENCE lv_back START 1000; {draw}"))?;
-    session(a, 2)?.run("SELECT setval('lv_back', 1000, false)")?;
-    ensure!(one.one(draw)? == "1000", "it is left out");
+    // At a limit the other node has no value left.
+    for (options, value) in
+        [("", 1000), ("MAXVALUE 1000", 1000), ("INCREMENT -1 MINVALUE -1000", -1000)]
+    {
+        one.run(&format!("CREATE SEQUENCE lv_back START {value} {options}; {draw}"))?;
+        session(a, 2)?.run(&format!("SELECT setval('lv_back', {value}, false)"))?;
+        ensure!(one.one(draw)? == value.to_string(), "it is left out with {options:?}");
+        one.run("DROP SEQUENCE lv_back")?;
+    }
     Ok(())
 }
 

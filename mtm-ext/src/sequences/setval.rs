@@ -11,24 +11,23 @@ use core::cell::RefCell;
 use mtm_core::sequence::Position;
 use mtm_logrep::ddl::Message;
 use pgrx::pg_sys;
-use std::collections::BTreeMap;
-
-/// A call that has set this node back, of which the others do not know. No rollback undoes it: the same call once more
-/// would look like one that moves nothing.
-struct StepBack {
-    to: Position,
-    is_of_this_transaction: bool,
-}
+use std::collections::{BTreeMap, BTreeSet};
 
 thread_local! {
-    /// Those of this session, by sequence.
-    static UNTOLD: RefCell<BTreeMap<u32, StepBack>> = const { RefCell::new(BTreeMap::new()) };
+    /// To where this session has set sequences back, of which the others do not know. No rollback undoes that: the same
+    /// call once more would look like one that moves nothing. The server, too, keeps an entry for each sequence used.
+    static UNTOLD: RefCell<BTreeMap<u32, Position>> = const { RefCell::new(BTreeMap::new()) };
+    /// Those of which the present transaction tells them.
+    static TELLS: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
 }
 
 pub(super) fn transaction_ended(committed: bool) {
-    UNTOLD.with_borrow_mut(|all| {
-        all.retain(|_, step| !(core::mem::take(&mut step.is_of_this_transaction) && committed));
-    });
+    let told = TELLS.take();
+    if committed {
+        for sequence in told {
+            UNTOLD.with_borrow_mut(|all| all.remove(&sequence));
+        }
+    }
 }
 
 /// Checks permission and limits, and sets what `currval()` returns.
@@ -72,7 +71,7 @@ fn set_everywhere(sequence: pg_sys::Oid, mut at: Position) {
     let before = last_value::row(sequence);
     let (row_for, own) = (own_rows(sequence), definition(sequence));
     let untold = UNTOLD.with_borrow_mut(|all| all.remove(&sequence.to_u32()));
-    let is_repeated = untold.is_some_and(|step| step.to == at && before == row_for(at));
+    let is_repeated = untold == Some(at) && before == row_for(at);
     // Open transactions of other nodes may have drawn values that this node cannot know of, so nobody is set back.
     let moves_on = guc::MONOTONIC_SEQUENCES.get()
         && !own.cycle
@@ -91,8 +90,8 @@ fn set_everywhere(sequence: pg_sys::Oid, mut at: Position) {
     });
     xact::resume_interrupts();
     if !moves_on {
-        let step = StepBack { to: at, is_of_this_transaction: true };
-        UNTOLD.with_borrow_mut(|all| all.insert(sequence.to_u32(), step));
+        UNTOLD.with_borrow_mut(|all| all.insert(sequence.to_u32(), at));
+        TELLS.with_borrow_mut(|all| all.insert(sequence.to_u32()));
     }
     let _superuser = Superuser::begin();
     let (schema, name) = names(sequence);

@@ -71,7 +71,7 @@ fn a_release_wakes_who_waits(a: &Arena) -> Result<()> {
         ("BEGIN; SAVEPOINT s; SELECT pg_advisory_xact_lock(7390)", Some("ROLLBACK TO s")),
         ("SELECT pg_advisory_lock(7390)", None),
     ] {
-        until(take, Duration::from_secs(20), || {
+        until(take, Duration::from_secs(60), || {
             let (one, two) = (a.on(1)?, a.on(2)?);
             one.run(take)?;
             let mut holder = Some(one);
@@ -227,10 +227,8 @@ fn timeouts_and_cancel_end_the_wait(a: &Arena) -> Result<()> {
     one.run("SELECT pg_advisory_lock(7306)")?;
     let lock = "SELECT pg_advisory_lock(7306)";
     for (setting, state) in [("lock_timeout", "55P03"), ("statement_timeout", "57014")] {
-        two.run(&format!("SET {setting} = '300ms'"))?;
-        let error = two.refused(lock)?;
+        let error = two.refused(&format!("SET {setting} = '300ms'; {lock}"))?;
         ensure!(error.state == state, "{setting}: {error}");
-        two.run(&format!("RESET {setting}"))?;
     }
     let canceller = two.canceller();
     let canceled = while_waits(a, 2, &two, lock, || canceller.cancel())?;

@@ -60,6 +60,8 @@ fn its_standby_is_synchronous(a: &Arena) -> Result<()> {
 
 fn waits_for(a: &Arena, standby: &Server, names: &str) -> Result<()> {
     set(a, "synchronous_standby_names", names)?;
+    // Commits wait once the checkpointer has read the setting.
+    a.run(1, "CHECKPOINT")?;
     let who = "SELECT string_agg(DISTINCT application_name, ',') FROM pg_stat_replication \
                WHERE sync_state <> 'async'";
     until("the standby, and nobody else, is synchronous", SOON, || {

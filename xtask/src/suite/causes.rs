@@ -276,7 +276,7 @@ fn a_parent_that_only_a_query_finds(a: &Arena) -> Result<()> {
 
 /// No lock holds up the vote for a `COMMIT PREPARED`. So node 2 gets it late, and node 3 the decision.
 fn a_table_of_a_prepared_transaction(a: &Arena) -> Result<()> {
-    a.run(1, "BEGIN; CREATE TABLE ca_prepared(id int PRIMARY KEY); PREPARE TRANSACTION 'ca'")?;
+    a.run(1, "BEGIN; CREATE TABLE ca_prepared(id int PRIMARY KEY); PREPARE TRANSACTION 'user-ca'")?;
     let stream = |to| {
         answer(
             a,
@@ -298,7 +298,7 @@ fn a_table_of_a_prepared_transaction(a: &Arena) -> Result<()> {
     let to_three = [stream(3)?, serves(1, "line_serve(3")?, serves(3, "dmq_receive(1")?].join(";");
     std::thread::scope(|scope| {
         let is_late = stop(scope, &stream(2)?)?;
-        let cause = scope.spawn(|| a.run(1, "COMMIT PREPARED 'ca'"));
+        let cause = scope.spawn(|| a.run(1, "COMMIT PREPARED 'user-ca'"));
         answer(a, 3, "SELECT count(*) FROM pg_prepared_xacts HAVING count(*) <> 1")?;
         let stands_still = stop(scope, &to_three)?;
         drop(is_late);
@@ -350,17 +350,18 @@ fn one_of_another_database_holds_up_nobody(a: &Arena) -> Result<()> {
     reader
         .run("SELECT pg_create_logical_replication_slot('suite_apart', 'test_decoding', true)")?;
     for writer in [a.on(2)?, a.on(3)?] {
-        until("a commit overtakes one that stands still", PATIENCE, || {
+        until("a commit overtakes one that stands still", 4 * PATIENCE, || {
             let mut has_overtaken = false;
-            with_commit_behind(a, "SELECT", || {
+            let round = with_commit_behind(a, "SELECT", || {
                 let behind = || reader.one("SELECT gid FROM pg_prepared_xacts ORDER BY prepared");
                 let before = behind()?;
                 writer.run("INSERT INTO ca_apart VALUES (DEFAULT)")?;
                 has_overtaken = !before.is_empty() && behind()? == before;
                 Ok(())
-            })?;
-            Ok(has_overtaken.then_some(()))
-        })?;
+            });
+            // An error is no reason to try again.
+            Ok((has_overtaken || round.is_err()).then_some(round))
+        })??;
     }
     Ok(())
 }

@@ -201,7 +201,12 @@ impl Check {
         let is_this = |check: &Self| (check.group, check.name) == (self.group, self.name);
         let is_long = ON_DEMAND.iter().any(|group| group.iter().any(is_this))
             || std::env::var_os("MTM_PAIRS").is_some();
-        if is_long { Duration::MAX } else { watchdog::LIMIT }
+        match self.group {
+            _ if is_long => Duration::MAX,
+            // These wait for an older release to be compiled.
+            "upgrade" => 2 * watchdog::LIMIT,
+            _ => watchdog::LIMIT,
+        }
     }
 }
 

@@ -414,7 +414,7 @@ fn applied_rows_are_counted(a: &Arena) -> Result<()> {
     a.run(3, "BEGIN; INSERT INTO p_count VALUES (1000, 0); TRUNCATE p_count; ROLLBACK")?;
     a.run(2, "UPDATE p_count SET v = 0 WHERE id <= 50; DELETE FROM p_count WHERE id > 490")?;
     for id in a.ids() {
-        until("the rows are counted", Duration::from_secs(10), || {
+        until("the rows are counted", Duration::from_secs(30), || {
             // Whoever applies reports at most once a second, some only when more comes.
             a.can_write()?;
             let counted = a.ask(

@@ -64,9 +64,8 @@ pub fn run() {
     let Some(me) = header.me() else { return };
     if header.started.load(Ordering::Acquire) == 0 {
         begin(me);
-    }
-    if let Some((kind, why)) = durable::stays_out() {
-        health::load(&kind, &why);
+    } else {
+        load_health();
     }
     header.checkpoint_waits.store(0, Ordering::Release);
     let now = proc::now();
@@ -108,6 +107,13 @@ fn timing() -> Timing {
     }
 }
 
+/// What keeps this node out over restarts.
+fn load_health() {
+    if let Some((kind, why)) = durable::stays_out() {
+        health::load(&kind, &why);
+    }
+}
+
 /// At the server's start: what was unfinished before is found out, behind the fence.
 fn begin(me: NodeId) {
     let header = shmem::header();
@@ -119,7 +125,8 @@ fn begin(me: NodeId) {
         && start.next == Xid(1)
         && start.forgotten.iter().all(|below| *below == Xid(0))
         && record == Record::initial(me, cluster, record.current.generation.members);
-    // Before it can vote, answer or serve anybody.
+    // Before it can connect, vote, answer or serve anybody.
+    load_health();
     identity::begin(&record, &start.starts);
     let membership = Membership::new(record, timing(), sqlrun::random_u64(), !new);
     shmem::node(|state| {

@@ -20,7 +20,7 @@ use std::path::PathBuf;
 /// The file's name in the data directory.
 pub const FILE: &str = "multimaster.conf.state";
 /// The same before the node takes part.
-const PENDING: &str = "multimaster.conf.state.new";
+pub const PENDING: &str = "multimaster.conf.state.new";
 /// The same of the node from which this data directory was copied.
 const COPIED: &str = "multimaster.conf.state.copied";
 /// What PostgreSQL finds at the first start from a base backup.
@@ -93,10 +93,8 @@ impl Config {
             (false, true) => HEAD_2,
             (false, false) => HEAD,
         };
-        let mut text = format!(
-            "{head}\ncluster {}\nme {}\ndatabase {}\n",
-            self.cluster_id, self.me, self.database
-        );
+        let identity = identity_lines(self.cluster_id, self.me);
+        let mut text = format!("{head}\n{identity}database {}\n", self.database);
         if changed {
             text.push_str(&format!("stride {stride}\nused {}\n", used.bits()));
         }
@@ -231,6 +229,11 @@ impl Config {
         header.cluster_id.store(self.cluster_id, Ordering::Relaxed);
         header.configured.store(1, Ordering::Release);
     }
+}
+
+/// The second and third line of every format. Other nodes read them.
+pub fn identity_lines(cluster: u64, node: NodeId) -> String {
+    format!("cluster {cluster}\nme {node}\n")
 }
 
 fn one_line(conninfo: &str) -> String {

@@ -26,13 +26,15 @@ use pgrx::PgSqlErrorCode;
 const PUT_BACK: &str = "was put back to an older state";
 const NOT_THE_ONE: &str = "this server is not the one at the address of node";
 /// What a node says to a peer of another cluster, after its number.
-pub const OTHER_CLUSTER: &str = "belongs to another cluster";
+const OTHER_CLUSTER: &str = "belongs to another cluster";
 /// The setting with a node's claim.
 const CLAIM: &core::ffi::CStr = c"mtm_node.claim";
 /// The setting with the protocol that a node knows.
 const PROTOCOL: &core::ffi::CStr = c"mtm_node.protocol";
 /// The setting that says which holder of its number a node is.
 const HOLDER: &core::ffi::CStr = c"mtm_node.holder";
+/// The setting with the cluster of a node that wants a stream. Older releases would refuse an option of the plugin.
+const CLUSTER: &core::ffi::CStr = c"mtm_node.cluster";
 /// The setting with the build that a node runs, for people.
 const BUILD: &core::ffi::CStr = c"mtm_node.build";
 /// How often to look while waiting.
@@ -72,7 +74,7 @@ pub fn begin(record: &Record, starts: &[Lsn]) {
     let mut identity = durable::read_identity(record.node, record.cluster);
     let (last_vote, last_online_in) = (record.last_vote, record.last_online_in);
     let now = Place { log: wal::flushed(), last_vote, last_online_in };
-    identity.started(name_of(&own_server()), starts, now);
+    identity.started(own_name(), starts, now);
     durable::write_identity(&identity);
     shmem::header().protocol.store(durable::protocol().number(), Ordering::Release);
     shmem::identity(|place| *place = Some(identity));
@@ -129,20 +131,18 @@ fn take_protocol(peer: NodeId) {
     }
 }
 
-/// What [`SERVER`] says of this server.
-fn own_server() -> String {
-    sqlrun::in_transaction(|| {
-        Spi::connect(|client| {
-            let query = format!("SELECT {SERVER}");
-            let rows = client.select(query.as_str(), Some(1), &[]).expect("a plain query");
-            rows.first().get_one::<String>().ok().flatten().unwrap_or_default()
-        })
+/// What [`SERVER`] says of this server. Inside a transaction.
+pub fn own_server() -> String {
+    Spi::connect(|client| {
+        let query = format!("SELECT {SERVER}");
+        let rows = client.select(query.as_str(), Some(1), &[]).expect("a plain query");
+        rows.first().get_one::<String>().ok().flatten().unwrap_or_default()
     })
 }
 
 /// A number that names this running server.
 pub fn own_name() -> u64 {
-    name_of(&own_server())
+    name_of(&sqlrun::in_transaction(own_server))
 }
 
 /// A number for what [`SERVER`] says, never 0.
@@ -252,9 +252,27 @@ pub fn pause_us(ordinary: u64) -> u64 {
     if health::standing(Cause::Elsewhere).is_some() { OUT_US } else { ordinary }
 }
 
+/// The statement by which this node names its cluster before it asks for a stream.
+pub fn cluster_statement() -> String {
+    let cluster = shmem::header().cluster_id.load(Ordering::Relaxed);
+    format!("SET {} = '{cluster}'", CLUSTER.to_string_lossy())
+}
+
+/// An ERROR unless `node` has `named` this node's cluster.
+pub fn require_cluster(node: impl core::fmt::Display, named: &str) {
+    if named.parse() != Ok(shmem::header().cluster_id.load(Ordering::Relaxed)) {
+        let code = PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE;
+        report::error(code, format!("node {node} {OTHER_CLUSTER}"), "", "");
+    }
+}
+
 /// An ERROR if `peer`, which wants this node's log, does not let this node connect: it would take
-/// places of an older state for those where it has to go on later.
+/// places of an older state for those where it has to go on later. Also if it is of a cluster that had this address
+/// before: it would move the slot of its namesake.
 pub fn require_admission(peer: NodeId) {
+    if let Some(named) = sqlrun::setting_if_known(CLUSTER) {
+        require_cluster(peer, &named);
+    }
     if !await_admission(peer) {
         let code = PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW;
         let message = format!("this node is not connected to node {peer} yet");
@@ -265,6 +283,16 @@ pub fn require_admission(peer: NodeId) {
 /// Which holder of its number this node is; 0 the first one.
 pub fn own_holder() -> u64 {
     shmem::header().me().map_or(0, holder)
+}
+
+/// The statement by which this node says that in a session on another one.
+pub fn holder_statement() -> String {
+    format!("SET {} = '{}'", HOLDER.to_string_lossy(), own_holder())
+}
+
+/// Whether this session has said that it belongs to an earlier holder of this number.
+pub fn is_earlier_holder(node: NodeId) -> bool {
+    sqlrun::setting_if_known(HOLDER).is_some() && compare_holder(node).is_lt()
 }
 
 /// Which one has the number of this node now.

@@ -6,6 +6,7 @@
     reason = "a cdylib has no Rust users; `pub` means its module's interface"
 )]
 
+mod addresses;
 mod api;
 mod cluster;
 mod config;
@@ -41,6 +42,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     statement: hook::access::statement,
     calls: hook::access::calls,
     writes: hook::access::writes,
+    verify_address: addresses::verify,
     await_promised: hook::readers::await_promised,
     await_causes: worker::await_causes,
     begins: hook::commit::begins,

@@ -30,6 +30,10 @@ fn drop_node(node_id: i32) {
 fn drop_node_anyway(node_id: i32, anyway: bool) {
     let me = members::require_member("mtm.drop_node");
     let node = members::number(node_id);
+    // It wants to leave, and has not heard yet that another node has its number.
+    if crate::identity::is_earlier_holder(node) {
+        super::peer_connections::refuse_dropped(node_id);
+    }
     if !anyway && node != me {
         refuse_last_number(&members::config(), node);
     }

@@ -1,16 +1,16 @@
 //! `mtm.leave`: this node becomes an ordinary server, and the others go on without it.
 //!
-//! It is dropped as with `mtm.drop_node`, then it gives up what was the cluster's. It has everything
-//! that was acknowledged to clients before that. Whatever fails on the way, the same call goes on
-//! from there.
+//! It is dropped as with `mtm.drop_node`, then it gives up what was the cluster's. If it was online, it has everything
+//! that was acknowledged before the call, which waits as a reader of all tables. Whatever fails on the way, the same call
+//! goes on from there.
 
 use super::members::{self, Member, refuse};
-use super::sequences;
+use super::{outsiders, sequences};
 use crate::config::Config;
 use crate::health::{self, Cause};
 use crate::pg::conn::{Conn, ConnError};
 use crate::pg::{shmem, xact};
-use crate::{cluster, durable, report};
+use crate::{cluster, durable, identity, report};
 use mtm_core::{NodeId, NodeSet};
 use mtm_generations::NodeStatus;
 use pgrx::prelude::*;
@@ -34,6 +34,15 @@ fn leave() {
         refuse("this server belongs to no cluster", "", "")
     };
     let config = members::config();
+    // All that follows is done at that address.
+    outsiders::require_own_address(me);
+    if cluster::lasting_status() != NodeStatus::Online {
+        report::warning(
+            "this server may lack transactions that the cluster has committed",
+            "It is not online.",
+            "",
+        );
+    }
     if health::standing(Cause::Dropped).is_none() {
         have_dropped(&config, me);
         durable::stay_out("dropped", LEFT);
@@ -62,7 +71,8 @@ fn have_dropped(config: &Config, me: NodeId) {
     let mut why = "no other node can be reached".to_owned();
     let mut detail = String::new();
     for (node, conninfo) in config.nodes.iter().filter(|(node, _)| others.contains(*node)) {
-        let asked = members::connect(conninfo).and_then(|mut conn| {
+        let asked = members::connect_to_node(*node, conninfo).and_then(|mut conn| {
+            conn.query(&identity::holder_statement(), &[])?;
             let query = drop_query(&mut conn)?;
             conn.query(query, &[&me.to_string()])
         });
@@ -97,16 +107,15 @@ fn drop_query(conn: &mut Conn) -> Result<&'static str, ConnError> {
 
 fn is_gone(error: &ConnError, me: NodeId) -> bool {
     let gone = members::unknown(me);
-    crate::identity::says_dropped(error)
+    identity::says_dropped(error)
         || matches!(error, ConnError::Server { message, .. } if *message == gone)
 }
 
 /// The rows here have values of all nodes.
 fn go_on_behind(config: &Config, me: NodeId) {
-    let reached = config
-        .nodes
-        .iter()
-        .filter(|(node, conninfo)| *node == me || members::connect(conninfo).is_ok());
+    let reached = config.nodes.iter().filter(|(node, conninfo)| {
+        *node == me || members::connect_to_node(*node, conninfo).is_ok()
+    });
     let reached = reached.map(|(node, _)| *node).collect::<NodeSet>();
     let failed = sequences::catch_up(me, reached).err();
     let missing = config.set().difference(reached);

@@ -90,6 +90,10 @@ pub fn require_member(function: &str) -> NodeId {
         let reason = crate::cluster::status_reason();
         refuse("this node is not online", &reason, &format!("Run {function}() on a node that is."))
     };
+    // No peer keeps a copy of the only node from being online.
+    if shmem::header().peers_set().is_empty() {
+        super::outsiders::refuse();
+    }
     me
 }
 
@@ -114,7 +118,7 @@ pub fn check_io<T>(result: io::Result<T>) -> T {
 pub fn connect_all(config: &config::Config, nodes: NodeSet) -> Vec<Member> {
     let wanted = config.nodes.iter().filter(|(id, _)| nodes.contains(*id));
     let member = |(id, conninfo): &(NodeId, String)| {
-        let conn = connect(conninfo).unwrap_or_else(|error| failed(*id, &error));
+        let conn = connect_to_node(*id, conninfo).unwrap_or_else(|error| failed(*id, &error));
         Member { id: *id, conninfo: conninfo.clone(), conn }
     };
     wanted.map(member).collect()
@@ -201,6 +205,16 @@ pub fn await_that(what: &str, hint: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 /// Connects to a node as its administrator.
+///
+/// # Errors
+/// As [`connect`], and when another server answers.
+pub fn connect_to_node(node: NodeId, conninfo: &str) -> Result<Conn, ConnError> {
+    let mut conn = connect(conninfo)?;
+    crate::addresses::verify(&mut conn, node)?;
+    Ok(conn)
+}
+
+/// The same to any server with the extension.
 ///
 /// # Errors
 /// When there is no connection, or the database lacks the extension.

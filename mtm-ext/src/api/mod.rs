@@ -16,6 +16,7 @@ mod leave;
 mod members;
 mod metrics;
 mod node_numbers;
+mod outsiders;
 mod peer_connections;
 mod progress;
 mod same_data;

@@ -1,10 +1,9 @@
 //! `mtm.dmq_receive` and `mtm.line_serve`: what a peer calls to make its connection carry messages or votes.
 
 use super::{require_preload, require_superuser};
-use crate::identity::{self, DROPPED, OTHER_CLUSTER};
+use crate::identity::{self, DROPPED};
 use crate::pg::{pipe, shmem};
 use crate::{config, report, worker};
-use core::sync::atomic::Ordering;
 use mtm_core::NodeId;
 use pgrx::prelude::*;
 
@@ -27,8 +26,11 @@ fn require_peer(node: i32, cluster_id: &str) -> NodeId {
     require_preload();
     require_superuser("connect nodes of a multimaster cluster");
     let header = shmem::header();
-    let from = u8::try_from(node).ok().and_then(NodeId::new);
-    // Who is told that it was dropped stays out for good, so a node with an old disk must not say so.
+    let from = u8::try_from(node).ok().and_then(NodeId::new).filter(|_| header.me().is_some());
+    // Who is told that it was dropped stays out for good, so neither another cluster nor a node with an old disk must say so.
+    if from.is_some() {
+        identity::require_cluster(node, cluster_id);
+    }
     if from.is_some_and(|from| identity::compare_holder(from).is_gt()) {
         ereport!(
             ERROR,
@@ -46,13 +48,6 @@ fn require_peer(node: i32, cluster_id: &str) -> NodeId {
             format!("node {node} is not a peer of this node")
         );
     };
-    if cluster_id.parse() != Ok(header.cluster_id.load(Ordering::Relaxed)) {
-        ereport!(
-            ERROR,
-            PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
-            format!("node {node} {OTHER_CLUSTER}")
-        );
-    }
     // Another node has its number by now.
     if identity::compare_holder(from).is_lt() {
         refuse_dropped(node);
@@ -60,7 +55,7 @@ fn require_peer(node: i32, cluster_id: &str) -> NodeId {
     from
 }
 
-fn refuse_dropped(node: i32) -> ! {
+pub(super) fn refuse_dropped(node: i32) -> ! {
     report::error(
         PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
         format!("node {node} {DROPPED}"),

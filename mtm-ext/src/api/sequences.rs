@@ -37,6 +37,7 @@ fn adjust_sequences<'a>(names: Array<'a, &'a [u8]>, least: Vec<i64>, most: Vec<i
 fn alter_sequences() -> bool {
     require_preload();
     require_superuser(TO);
+    super::outsiders::refuse();
     share_anew();
     true
 }
@@ -151,7 +152,7 @@ pub fn level(conns: &mut [&mut Conn]) -> Result<(), (usize, ConnError)> {
 /// Everybody goes in the order of numbers, so that two of these do not wait for each other.
 fn connect_each(nodes: NodeSet) -> Result<Conns, Failure> {
     let connect = |node: NodeId| {
-        let conn = super::members::connect(&shmem::conninfo(node));
+        let conn = super::members::connect_to_node(node, &shmem::conninfo(node));
         conn.map(|conn| (node, conn)).map_err(|error| (node, error))
     };
     nodes.iter().map(connect).collect()

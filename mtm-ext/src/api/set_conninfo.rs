@@ -22,6 +22,7 @@ fn set_conninfo(node_id: i32, conninfo: &str) {
         refuse(members::unknown(node), "", "See mtm.nodes().");
     }
     super::add_node::check_conninfo(conninfo);
+    super::outsiders::refuse();
     let unreachable = |error| {
         refuse(
             format!("could not connect to node {node} with the new connection string"),

@@ -2,6 +2,7 @@
 //! handed in when the library is loaded.
 
 use super::bgworker::Kind;
+use super::conn::{Conn, ConnError};
 use mtm_core::{Gid, LocalXid, NodeId};
 use mtm_node::lock_manager::{Purpose, Row, Strength};
 use mtm_node::user::{Name, User};
@@ -86,6 +87,8 @@ pub struct Callbacks {
     pub note_stop: fn(),
     /// An ERROR if this node, which wants our log, does not let us connect.
     pub require_admission: fn(NodeId),
+    /// Whether the server at the other end is this node.
+    pub verify_address: fn(&mut Conn, NodeId) -> Result<(), ConnError>,
     /// Whether a node, or one that is being added, is to go on from its slot here.
     pub keeps_log_for: fn(NodeId) -> bool,
 }

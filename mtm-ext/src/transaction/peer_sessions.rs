@@ -3,6 +3,7 @@
 
 use crate::ddl::known_from_library;
 use crate::guc;
+use crate::pg::callbacks::callbacks;
 use crate::pg::conn::{Conn, ConnError};
 use crate::pg::{session, shmem};
 use mtm_core::NodeId;
@@ -23,6 +24,7 @@ pub fn connect(node: NodeId) -> Result<Conn, ConnError> {
     let keywords = [("application_name", session::ADMIN), ("client_encoding", "UTF8")];
     let mut conn = Conn::connect(&shmem::conninfo(node), &keywords, guc::connect_timeout())?;
     conn.query(PREPARE, &[])?;
+    (callbacks().verify_address)(&mut conn, node)?;
     match LEAVE_LAST.iter().try_for_each(|query| conn.query(query, &[]).map(drop)) {
         // An older release has no such function.
         Err(ConnError::Server { sqlstate, .. }) if sqlstate == "42883" => {}

@@ -9,7 +9,7 @@ use crate::pg::bgworker;
 use crate::pg::conn::{Conn, ConnError};
 use crate::pg::spi::Spi;
 use crate::pg::{proc, sqlrun};
-use crate::{cluster, durable, hex, identity};
+use crate::{addresses, cluster, durable, hex, identity};
 use mtm_core::Lsn;
 use mtm_node::standby::Offer;
 
@@ -142,7 +142,27 @@ fn connect(origin: &Config) -> Result<Link, ConnError> {
     let mut conn = Conn::connect(conninfo, &extra, CONNECT_S.cast_signed())?;
     conn.limit_waits(Some(u64::from(CONNECT_S) * 1_000_000));
     conn.query(crate::pg::conn::REQUIRE_EXTENSION, &[])?;
+    // Its own node may have founded a new cluster.
+    if let Err(error) = addresses::verify_in(&mut conn, origin.cluster_id, origin.me)
+        && !is_primary(&mut conn)?
+    {
+        return Err(error);
+    }
     Ok(Link { conn, way: conninfo.to_owned(), failed: String::new() })
+}
+
+/// Whether this standby gets the log of a server with that one's system identifier.
+fn is_primary(conn: &mut Conn) -> Result<bool, ConnError> {
+    const SYSTEM: &str =
+        "SELECT system_identifier::pg_catalog.text FROM pg_catalog.pg_control_system()";
+    let query = format!("{SYSTEM}, pg_catalog.pg_stat_wal_receiver WHERE status = 'streaming'");
+    let followed = sqlrun::in_transaction(|| {
+        Spi::connect(|client| {
+            let rows = client.select(query.as_str(), Some(1), &[]).expect("a plain query");
+            rows.first().get_one::<String>().ok().flatten()
+        })
+    });
+    Ok(conn.query(SYSTEM, &[])? == [[followed]])
 }
 
 /// Waits a moment until this server has the node's log up to `end`; tells whether it has.

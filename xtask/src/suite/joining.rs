@@ -179,6 +179,20 @@ fn numbers_come_back(a: &Arena) -> Result<()> {
     says_dropped(&three)?;
     own.run(1, "INSERT INTO j_serial(client) VALUES (5)")?;
     three.kill()?;
+    // One that was put back connects to nobody, and does not hear of it. It must not take its successor out.
+    std::fs::write(three.data.join("multimaster/stays-out"), "put-back\nby a check\n")?;
+    three.start()?;
+    super::failing::stays_out(&own, 3, &["by a check"])?;
+    let session = super::failing::admin(&own, 3)?.patience(Duration::from_secs(60));
+    let refused =
+        session.refused(&format!("SELECT mtm.set_conninfo(3, '{}')", three.conninfo()))?;
+    ensure!(refused.message.contains("no longer part of its cluster"), "{refused}");
+    // Its crash may have left a commit prepared, which is in the way of the last step.
+    if let Err(error) = session.run("SELECT mtm.leave()") {
+        ensure!(error.message.contains("prepared transactions keep"), "{error}");
+    }
+    ensure!(own.ask(1, "SELECT count(*) FROM mtm.nodes()")? == "3", "its successor is dropped");
+    three.discard()?;
     std::fs::remove_dir_all(&three.data)?;
     std::fs::rename(&last, &three.data)?;
     three.start()?;

@@ -8,6 +8,7 @@ use super::joining::{admin, equal, own_cluster, refusal};
 use super::load::{Plan, under_load};
 use crate::cluster::create_database;
 use crate::server::{DATABASE, Server};
+use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
@@ -24,7 +25,9 @@ fn leaves_under_load(a: &Arena) -> Result<()> {
         load.goes_on(&[1, 2, 3], 50, GO_ON_WITHIN)?;
         own.run(1, "INSERT INTO l_keyless VALUES (1)")?;
         let before = own.ask(3, "SELECT count(*) FROM j_rows")?;
-        admin(&own, 3)?.run("SELECT mtm.leave()")?;
+        let session = admin(&own, 3)?;
+        session.run("SELECT mtm.leave()")?;
+        ensure!(!warns_of_missing_commits(&session), "a node that is online has all");
         load.goes_on(&[1, 2], 50, GO_ON_WITHIN)?;
         Ok(before.parse::<u64>()?)
     })?;
@@ -87,8 +90,13 @@ fn leaves_with_transactions_in_doubt(a: &Arena) -> Result<()> {
     session.run("ROLLBACK PREPARED 'l_users'")?;
     session.run("COMMIT PREPARED 'l_grants'")?;
     session.run("SELECT mtm.leave()")?;
+    ensure!(warns_of_missing_commits(&session), "nothing says that it is behind");
     is_ordinary(left)?;
     own.cluster.destroy()
+}
+
+fn warns_of_missing_commits(session: &Session) -> bool {
+    session.notices().iter().any(|notice| notice.contains("may lack transactions"))
 }
 
 /// Nothing of the cluster is left on this server.

@@ -116,6 +116,7 @@ mod replay;
 mod replica_mode;
 mod replica_role;
 mod returning;
+mod reused_addresses;
 mod rewritten;
 mod rights;
 mod role_settings;
@@ -303,6 +304,7 @@ const GROUPS: &[&[Check]] = &[
     refused_first::CHECKS,
     renames::CHECKS,
     node_slots::CHECKS,
+    reused_addresses::CHECKS,
     namesakes::CHECKS,
     moved_fields::CHECKS,
     time_zones::CHECKS,

@@ -4,6 +4,7 @@
 use super::arena::{Arena, flat};
 use super::checks;
 use super::failing::{admin, all_are_online, said_since, stays_out};
+use crate::cluster::Kind;
 use crate::server::{DATABASE, Server, free_ports, succeed};
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -16,6 +17,7 @@ checks!("older_state":
     put_back_while_its_peers_are_away,
     all_put_back_together,
     copy_started_elsewhere,
+    copy_of_the_only_node,
     written_without_the_library,
     hot_standby,
 );
@@ -187,6 +189,14 @@ fn copy_started_elsewhere(a: &Arena) -> Result<()> {
         copy.kill()?;
         copy.start()?;
         stays_a_copy(&copy)?;
+        // These would act on the real nodes.
+        for call in
+            ["leave()", "alter_sequences()", &format!("set_conninfo(3, '{}')", copy.conninfo())]
+        {
+            let refused =
+                copy.connect_as(DATABASE, "mtm_admin")?.refused(&format!("SELECT mtm.{call}"))?;
+            ensure!(refused.message == "this server is a copy of node 3", "{call}: {refused}");
+        }
         for id in 0..50 {
             a.run(1 + id % 3, &format!("INSERT INTO o_copy VALUES ({id})"))?;
         }
@@ -200,6 +210,29 @@ fn copy_started_elsewhere(a: &Arena) -> Result<()> {
     tried?;
     all_are_online(a)?;
     state.remove()
+}
+
+/// It is online. A node that is added to it would get its slots on the real one.
+fn copy_of_the_only_node(a: &Arena) -> Result<()> {
+    let cluster = a.cluster.beside("only", Kind::Multimaster, 1, &[])?;
+    let (real, port) = (cluster.node(1)?, cluster.free_ports(1)?);
+    real.stop()?;
+    let (data, log) = (State::copy(real, "copy")?.at, real.log.with_file_name("copy.log"));
+    let copy = Server { id: 1, port, data, log, pid: None };
+    copy.configure(&[("port".to_owned(), port.to_string())])?;
+    real.start()?;
+    copy.start()?;
+    let add = format!("SELECT mtm.add_node('host=127.0.0.1 port={port} dbname={DATABASE}')");
+    let refused = until("the copy says that it is one", Duration::from_secs(30), || {
+        let refused = copy.connect()?.refused(&add)?;
+        ensure!(refused.message == "this server is a copy of node 1", "{refused}");
+        Ok(Some(()))
+    });
+    copy.discard()?;
+    refused?;
+    let slots = real.connect_as(DATABASE, "mtm_admin")?.run("TABLE pg_replication_slots")?;
+    ensure!(!flat(&slots).contains("mtm_slot_2"), "the real node keeps WAL for it");
+    cluster.destroy()
 }
 
 fn stays_a_copy(copy: &Server) -> Result<()> {

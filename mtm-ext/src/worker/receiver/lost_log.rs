@@ -3,7 +3,7 @@
 use crate::health::{self, Cause};
 use crate::pg::conn::{Conn, ConnError};
 use crate::pg::shmem;
-use crate::{cluster, durable, machine};
+use crate::{addresses, cluster, durable, machine};
 use mtm_core::NodeId;
 use mtm_generations::StatusInGeneration;
 
@@ -37,6 +37,7 @@ fn is_slot_lost(origin: NodeId) -> bool {
         let extra = [("application_name", cluster::ADMIN), ("options", "-c statement_timeout=5s")];
         let mut conn = Conn::connect(&shmem::conninfo(origin), &extra, 5)?;
         conn.limit_waits(Some(10_000_000)); // the network may swallow what the server says
+        addresses::verify(&mut conn, origin)?;
         let usable = "SELECT 1 FROM pg_catalog.pg_replication_slots \
             WHERE slot_name = $1::text AND plugin = 'multimaster' AND wal_status IS DISTINCT FROM 'lost'";
         Ok(conn.query(usable, &[&format!("mtm_slot_{me}")])?.is_empty())

@@ -227,6 +227,7 @@ impl Receiver {
         };
         conn.limit_waits(Some(u64::from(limit_s) * 1_000_000));
         conn.query(parts::ASK, &[])?;
+        conn.query(&identity::cluster_statement(), &[])?;
         let me = shmem::header().me().map_or(0, NodeId::get);
         let slot = conn.identifier(&format!("mtm_slot_{me}"))?;
         let mode = if recovery { "recovery" } else { "normal" };

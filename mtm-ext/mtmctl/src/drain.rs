@@ -2,7 +2,7 @@
 
 use crate::node::Place;
 use crate::progress::Step;
-use crate::sql;
+use crate::{addresses, sql};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 
@@ -38,13 +38,7 @@ impl Node {
             "the extension's functions are too old for that; when all nodes run the new release, run \
              ALTER EXTENSION multimaster UPDATE"
         );
-        let id = self.node.to_string();
-        let rows = any
-            .ask("SELECT conninfo FROM mtm.nodes() WHERE id = :'id'", &[("id", &id)])
-            .context("could not ask for the cluster's nodes")?;
-        let conninfo = rows.into_iter().flatten().next();
-        let conninfo = conninfo.with_context(|| format!("there is no node {id}"))?;
-        Ok(any.at(&conninfo))
+        addresses::reach(&any, &self.node.to_string())
     }
 }
 

@@ -1,5 +1,6 @@
 //! `mtmctl join`: the steps of docs/operations.md, in one command that may be interrupted and repeated.
 
+use crate::addresses;
 use crate::notes::Notes;
 use crate::progress::Step;
 use crate::server::{self, Server};
@@ -61,19 +62,20 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let (server, notes) = (Server::new(&programs, &data, config), Notes::read(&data)?);
     let lost = options.replace.map(|id| id.to_string());
     let own = own_conninfo(options, &from, notes.as_ref())?;
-    // What is in the data directory is an earlier run's copy.
-    let is_ours = notes.as_ref().is_some_and(|notes| notes.node.is_some());
-    if !is_ours && is_member(&from, &programs, &own, lost.as_deref())? {
-        return Ok(());
-    }
+    // What is in the data directory is an earlier run's copy, and has never served a client.
+    let is_ours =
+        notes.as_ref().is_some_and(|notes| notes.node.is_some()) && server::is_copy(&data);
     let notes = match notes.filter(|notes| notes.own == own) {
         Some(notes) if is_expected(&from, &notes)? => notes,
+        _ if !is_ours && is_member(&from, &programs, &own, lost.as_deref())? => return Ok(()),
         _ => {
             ensure!(
                 is_ours || options.overwrite || server.is_empty()?,
                 "data directory \"{}\" is not empty; say --overwrite if nothing in it is needed",
                 data.display()
             );
+            refuse_working(&from, &server, &own, lost.as_deref())?;
+            server.refuse_shared_tablespaces()?;
             refuse_missing_settings(&from, &server)?;
             refuse_tablespaces(&from, &server)?;
             begin(&from, &server, &data, own, lost.as_deref(), is_ours)?
@@ -116,14 +118,14 @@ fn reach(programs: &Path, from: &str) -> Result<Member> {
     let node = node.with_extension();
     await_online(&node, GOES_ON_WITHIN)?;
     let rows = node.ask(
-        "SELECT s.status, s.reason, n.id, n.conninfo FROM mtm.status() s LEFT JOIN mtm.nodes() n ON n.is_self",
+        "SELECT s.status, s.reason, n.id FROM mtm.status() s LEFT JOIN mtm.nodes() n ON n.is_self",
         &[],
     );
     let row = rows.context("could not ask the node that --from names")?.into_iter().next();
-    let row: [String; 4] = row.and_then(|row| row.try_into().ok()).context("unexpected answer")?;
-    let [status, reason, id, conninfo] = row;
+    let row: [String; 3] = row.and_then(|row| row.try_into().ok()).context("unexpected answer")?;
+    let [status, reason, id] = row;
     ensure!(status == "online", "the node that --from names is not online ({status}): {reason}");
-    Ok(Member { id, node: Node::new(programs, &conninfo).with_extension() })
+    Ok(Member { node: addresses::reach(&node, &id)?, id })
 }
 
 fn own_conninfo(options: &Options, from: &Member, notes: Option<&Notes>) -> Result<String> {
@@ -131,11 +133,14 @@ fn own_conninfo(options: &Options, from: &Member, notes: Option<&Notes>) -> Resu
         return Ok(own.clone());
     }
     let lost = options.replace.context("--conninfo is missing")?.to_string();
-    let known = from
-        .node
-        .ask("SELECT conninfo FROM mtm.nodes() WHERE id = :'id'::int", &[("id", &lost)])?;
-    let known = known.into_iter().flatten().next().or_else(|| Some(notes?.own.clone()));
+    let known = address_of(from, &lost)?.or_else(|| Some(notes?.own.clone()));
     known.with_context(|| format!("the cluster has no node {lost}; say --conninfo instead"))
+}
+
+/// `None` if the cluster has no such node.
+fn address_of(from: &Member, id: &str) -> Result<Option<String>> {
+    let known = "SELECT conninfo FROM mtm.nodes() WHERE id = :'id'::int";
+    Ok(from.node.ask(known, &[("id", id)])?.concat().pop())
 }
 
 /// Whether the node is there already, and not lost: nothing of it may be touched.
@@ -159,6 +164,29 @@ fn is_expected(from: &Member, notes: &Notes) -> Result<bool> {
     let known = "SELECT count(*) FROM (SELECT id, conninfo FROM mtm.joining_nodes() UNION \
          SELECT id, conninfo FROM mtm.nodes()) n WHERE id = :'id'::int AND conninfo = :'own'";
     Ok(from.node.one(known, &[("id", node), ("own", &notes.own)])? != "0")
+}
+
+/// On the wrong machine, or with the wrong number, a node that works would be lost. Before anything is changed.
+fn refuse_working(from: &Member, server: &Server, own: &str, lost: Option<&str>) -> Result<()> {
+    let works = |address: &str| {
+        let status = from.node.clone().at(address).one("SELECT status FROM mtm.status()", &[]);
+        status.is_ok_and(|status| matches!(&*status, "online" | "catchup" | "recovery"))
+    };
+    let address = lost.map(|lost| address_of(from, lost)).transpose()?.flatten();
+    let replaced = lost.zip(address.as_deref());
+    let config = server.running_config().unwrap_or_default();
+    match (addresses::of_config(&config), replaced) {
+        (here, _) if here == replaced => Ok(()),
+        (Some((id, address)), _) if works(address) => bail!(
+            "the server in {} works as node {id} of a cluster; if this is the right machine, stop it first",
+            server.name()
+        ),
+        (_, Some((id, address))) if address == own && works(address) => bail!(
+            "node {id} works at its address, and not in {}; if this is the right number, stop it first",
+            server.name()
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// A copy has the settings of the copied node only if these are in its data directory. Before anything is

@@ -3,6 +3,7 @@
 //! It talks SQL to nodes and runs PostgreSQL's own programs. Whatever it does can be done by hand:
 //! docs/operations.md.
 
+mod addresses;
 mod arguments;
 mod check;
 mod drain;

@@ -1,5 +1,6 @@
 //! The server on this machine: its data directory, its settings and its start.
 
+use crate::addresses::CONFIG;
 use crate::progress::Step;
 use crate::sql::Node;
 use anyhow::{Context, Result, bail, ensure};
@@ -15,6 +16,13 @@ const RECOVERY: [(&str, &str); 3] = [
     ("recovery_target", "immediate"),
     ("recovery_target_action", "promote"),
 ];
+
+/// A base backup has this file until its first start.
+pub(crate) const BACKUP: &str = "backup_label";
+/// Tells our copies from others in that file.
+pub(crate) const LABEL: &str = "mtmctl join";
+/// A base backup gets this file last.
+pub(crate) const CONTROL: &str = "global/pg_control";
 
 /// How long a started server may take until it lets sessions in.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -102,7 +110,12 @@ impl Server {
         }
     }
 
-    fn name(&self) -> String {
+    /// The configuration of its cluster, if it runs as a node.
+    pub(crate) fn running_config(&self) -> Option<String> {
+        fs::read_to_string(self.data.join(CONFIG)).ok().filter(|_| self.is_running())
+    }
+
+    pub(crate) fn name(&self) -> String {
         format!("data directory \"{}\"", self.data.display())
     }
 
@@ -197,7 +210,12 @@ impl Server {
     pub(crate) fn clear(&self) -> Result<()> {
         self.end_copies()?;
         let remove = || -> std::io::Result<()> {
-            for place in self.tablespaces().into_iter().filter(|link| link.exists()) {
+            // First, so that what an interruption leaves does not pass for a database.
+            let control = self.data.join(CONTROL);
+            if control.exists() {
+                fs::remove_file(control)?;
+            }
+            for place in tablespaces(&self.data) {
                 empty(&place)?;
             }
             empty(&self.data)
@@ -211,21 +229,42 @@ impl Server {
     /// Whether a tablespace of the copy can be in this directory: there is nothing in it, or it will be
     /// emptied with the data directory, whose tablespace it is.
     pub(crate) fn may_fill(&self, place: &Path) -> bool {
-        let is_same = |link: &PathBuf| fs::canonicalize(link).ok() == fs::canonicalize(place).ok();
-        fs::read_dir(place).map_or(true, |mut entries| entries.next().is_none())
-            || self.tablespaces().iter().any(is_same)
+        entries(place).next().is_none()
+            || fs::canonicalize(place).is_ok_and(|place| tablespaces(&self.data).contains(&place))
     }
 
-    /// Links to the directories of this server's tablespaces.
-    fn tablespaces(&self) -> Vec<PathBuf> {
-        let links = fs::read_dir(self.data.join("pg_tblspc")).into_iter().flatten().flatten();
-        links.map(|link| link.path()).filter(|link| link.is_symlink()).collect()
+    /// A copied data directory has links to the tablespaces of the real one, and major versions may share these.
+    ///
+    /// # Errors
+    /// When [`Self::clear`] would take files from another server, as far as that can be seen.
+    pub(crate) fn refuse_shared_tablespaces(&self) -> Result<()> {
+        let own = fs::canonicalize(&self.data).ok();
+        // A server runs in its data directory.
+        let used: Vec<_> = entries(Path::new("/proc"))
+            .filter_map(|process| fs::canonicalize(process.path().join("cwd")).ok())
+            .filter(|data| Some(data) != own.as_ref() && data.join("postmaster.pid").exists())
+            .flat_map(|data| tablespaces(&data))
+            .collect();
+        let version = fs::read_to_string(self.data.join("PG_VERSION")).unwrap_or_default();
+        let is_of_other_version = |entry: fs::DirEntry| {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            name.strip_prefix("PG_").is_some_and(|rest| !rest.starts_with(version.trim()))
+        };
+        for place in tablespaces(&self.data) {
+            ensure!(
+                !used.contains(&place) && !entries(&place).any(is_of_other_version),
+                "{} shares tablespace \"{}\" with another server; remove its link from pg_tblspc",
+                self.name(),
+                place.display()
+            );
+        }
+        Ok(())
     }
 
     /// Copies a running server. Returns where its log ended then.
     pub(crate) fn copy_from(&self, node: &Node) -> Result<String> {
         let mut command = Command::new(self.programs.join("pg_basebackup"));
-        command.args(["-c", "fast", "-v", "-P", "-w", "-D"]).arg(&self.data);
+        command.args(["-c", "fast", "-v", "-P", "-w", "-l", LABEL, "-D"]).arg(&self.data);
         node.connect(&mut command);
         let mut copying = command
             .env("LC_ALL", "C")
@@ -282,6 +321,26 @@ impl Server {
     }
 }
 
+/// Whether a data directory has at most what [`Server::copy_from`] has made, and that has become neither a node nor a server
+/// of its own.
+pub(crate) fn is_copy(data: &Path) -> bool {
+    let has = |name: &str| data.join(name).exists();
+    let has_started = !has(BACKUP) && has(&format!("{CONFIG}.copied"));
+    let label = data.join(BACKUP).with_extension(if has_started { "old" } else { "" });
+    !has(CONTROL) || fs::read_to_string(label).is_ok_and(|text| text.contains(LABEL))
+}
+
+/// What can be read of a directory.
+fn entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten()
+}
+
+/// The directories of a server's tablespaces outside its data directory.
+fn tablespaces(data: &Path) -> Vec<PathBuf> {
+    let links = entries(&data.join("pg_tblspc")).map(|link| link.path());
+    links.filter(|link| link.is_symlink()).filter_map(|link| fs::canonicalize(link).ok()).collect()
+}
+
 /// Removes what is in a directory.
 fn empty(directory: &Path) -> std::io::Result<()> {
     for entry in fs::read_dir(directory)? {
@@ -315,7 +374,6 @@ fn progress(line: &str) -> Option<(u64, u64)> {
 
 /// The Debian cluster with this data directory.
 fn debian_cluster(settings: &Path, data: &Path) -> Option<[String; 2]> {
-    let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
     for version in entries(settings) {
         for cluster in entries(&version.path()) {
             let text = fs::read_to_string(cluster.path().join("postgresql.conf"));
@@ -382,10 +440,15 @@ mod tests {
         std::os::unix::fs::symlink(&own, data.join("pg_tblspc/16500")).unwrap();
         let server = Server::new(Path::new(""), &data, None);
         let before = [&own, &other, &base.join("none")].map(|place| server.may_fill(place));
+        let is_shared = ["15\n", "16\n"].map(|version| {
+            fs::write(data.join("PG_VERSION"), version).unwrap();
+            server.refuse_shared_tablespaces().is_err()
+        });
         server.clear().unwrap();
         let left = [&data, &own, &other].map(|place| fs::read_dir(place).unwrap().count());
         fs::remove_dir_all(&base).unwrap();
         assert_eq!(before, [true, false, true]);
+        assert_eq!(is_shared, [false, true]);
         assert_eq!(left, [0, 0, 1]);
     }
 

@@ -25,14 +25,19 @@ pub(crate) fn prepare(place: &Place, volume: &Volume, programs: &Programs) -> Re
     println!("Making a server in \"{}\"", place.data.display());
     volume.mark(Mark::Begun)?;
     let config = Some(programs.config.clone());
-    server::Server::new(&programs.directory, &place.data, config).clear()?;
+    let controlled = server::Server::new(&programs.directory, &place.data, config);
+    controlled.clear()?;
+    // A mark names the server that is there: none now, the new one after initdb.
+    volume.mark(Mark::Begun)?;
     // A shell reads the words that were given, as in the official image: they may have quotes.
     let mut initdb = Command::new("sh");
     initdb.arg("-c").arg(format!("exec \"$0\" \"$@\" {}", place.initdb));
     initdb.arg(programs.directory.join("initdb"));
     initdb.arg("-D").arg(&place.data).args(["--username", &place.user, "--encoding=UTF8"]);
     initdb.args(["--locale=C.UTF-8", "--auth-local=trust", "--auth-host=scram-sha-256"]);
-    ensure!(initdb.status().context("could not run initdb")?.success(), "initdb has failed");
+    let status = initdb.status();
+    if controlled.is_empty()? { volume.unmark() } else { volume.mark(Mark::Begun) }?;
+    ensure!(status.context("could not run initdb")?.success(), "initdb has failed");
     std::fs::write(place.data.join("pg_hba.conf"), ALL)?;
 
     // Nobody else reaches it before it has its passwords.

@@ -2,7 +2,9 @@
 
 use super::place::{HIDDEN, Place, SOCKETS};
 use super::rule::Own;
+use crate::addresses::{self, CONFIG};
 use crate::notes::{Notes, beside};
+use crate::server::{self, BACKUP, CONTROL};
 use crate::sql;
 use anyhow::{Context, Result, bail, ensure};
 use std::fs::{self, File, TryLockError};
@@ -10,10 +12,6 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// A data directory has this file while it is a node's, or a base backup of one.
-const NODE: &str = "multimaster.conf.state";
-/// A base backup has this one until its first start.
-const BACKUP: &str = "backup_label";
 /// Every database has it.
 const DATABASE: &str = "PG_VERSION";
 
@@ -40,6 +38,11 @@ impl Mark {
             Self::Begun => "begun",
             Self::Ready => "ready",
         }
+    }
+
+    /// With the server that it is about, if there is one yet: somebody may restore another one in its place.
+    fn text(self, data: &Path) -> Result<String> {
+        Ok(format!("{} {}", self.word(), system_identifier(data)?.unwrap_or_default()))
     }
 }
 
@@ -82,7 +85,7 @@ impl Volume {
 
     /// Where others reach the node that has this database, if it is one's.
     pub(crate) fn host(&self) -> Result<Option<String>> {
-        let file = self.data.join(NODE);
+        let file = self.data.join(CONFIG);
         match fs::read_to_string(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             text => Ok(host_in(
@@ -94,8 +97,9 @@ impl Volume {
     /// Notes how far the server is that nobody needs yet.
     pub(crate) fn mark(&self, mark: Mark) -> Result<()> {
         let (file, new) = (mark_of(&self.data), beside(&self.data, "empty.new"));
+        let text = mark.text(&self.data)?;
         let write = || -> io::Result<()> {
-            fs::write(&new, mark.word())?;
+            fs::write(&new, &text)?;
             File::open(&new)?.sync_all()?;
             fs::rename(&new, &file)?;
             sync_place_of(&file)
@@ -109,11 +113,9 @@ impl Volume {
     }
 }
 
-/// What [`NODE`] says: the line `me` has a node's number, and a line `node` its number and connection string.
+/// The host of the node that has this [`CONFIG`].
 fn host_in(text: &str) -> Option<String> {
-    let own = text.lines().find_map(|line| line.strip_prefix("me "))?;
-    let own = format!("node {own} ");
-    sql::host(text.lines().find_map(|line| line.strip_prefix(&own))?)
+    sql::host(addresses::of_config(text)?.1)
 }
 
 /// Locks `file`, which says that this container uses `what`.
@@ -165,6 +167,19 @@ fn mark_of(data: &Path) -> PathBuf {
     beside(data, "empty")
 }
 
+/// Nothing if there is no such file.
+fn read(file: &Path) -> Result<Vec<u8>> {
+    match fs::read(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        bytes => bytes.with_context(|| format!("could not read \"{}\"", file.display())),
+    }
+}
+
+/// The control file begins with it in all versions.
+fn system_identifier(data: &Path) -> Result<Option<String>> {
+    Ok(read(&data.join(CONTROL))?.first_chunk().map(|head| u64::from_ne_bytes(*head).to_string()))
+}
+
 /// What cannot be read is an error, and never taken for missing: a node that has nothing begins anew.
 fn own(data: &Path) -> Result<Own> {
     let has = |name: &str| -> Result<bool> {
@@ -174,19 +189,21 @@ fn own(data: &Path) -> Result<Own> {
     let copy = Notes::read(data)?.map(|notes| notes.node.is_some() && notes.end.is_some());
     // A complete copy is a node as soon as it has this file again, whatever `mtmctl join` wanted to do yet. One
     // that was being removed may have any of its files left.
-    if copy != Some(false) && has(NODE)? && !has(BACKUP)? {
+    if copy != Some(false) && has(CONFIG)? && !has(BACKUP)? {
+        return Ok(Own::Data);
+    }
+    let mark = String::from_utf8_lossy(&read(&mark_of(data))?).into_owned();
+    let mut words = mark.split_whitespace();
+    let (word, made) = (words.next(), words.next());
+    let is_another = made.zip(system_identifier(data)?).is_some_and(|(made, found)| made != found);
+    if is_another && (copy.is_none() || !server::is_copy(data)) {
         return Ok(Own::Data);
     }
     if let Some(complete) = copy {
         return Ok(Own::Copy { complete });
     }
-    let mark = mark_of(data);
-    match fs::read_to_string(&mark) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        word => {
-            let word = word.with_context(|| format!("could not read \"{}\"", mark.display()))?;
-            return Ok(Own::Empty { prepared: word == Mark::Ready.word() && has(DATABASE)? });
-        }
+    if let Some(word) = word {
+        return Ok(Own::Empty { prepared: word == Mark::Ready.word() && has(DATABASE)? });
     }
     let is_empty = match fs::read_dir(data) {
         Err(error) if error.kind() == ErrorKind::NotFound => true,
@@ -251,7 +268,7 @@ mod tests {
         let mut notes = Notes { own: "host=a".to_owned(), ..Notes::default() };
         notes.write(&data).unwrap();
         is(Own::Copy { complete: false });
-        touch(NODE);
+        touch(CONFIG);
         is(Own::Copy { complete: false });
         (notes.node, notes.end) = (Some("2".to_owned()), Some("0/1".to_owned()));
         notes.write(&data).unwrap();
@@ -259,6 +276,30 @@ mod tests {
         is(Own::Copy { complete: true });
         fs::remove_file(data.join(BACKUP)).unwrap();
         is(Own::Data);
+        fs::remove_dir_all(&base).unwrap();
+    }
+
+    #[test]
+    fn a_database_that_is_restored_over_an_empty_one_is_kept() {
+        let (base, data) = volume("restored");
+        fs::create_dir_all(data.join("global")).unwrap();
+        let found = |identifier: &str| {
+            fs::write(data.join(CONTROL), identifier).unwrap();
+            own(&data).unwrap()
+        };
+        found("made here");
+        for mark in [Mark::Begun, Mark::Ready] {
+            fs::write(mark_of(&data), mark.text(&data).unwrap()).unwrap();
+            assert_eq!(found("restored"), Own::Data);
+            assert!(matches!(found("made here"), Own::Empty { .. }));
+        }
+        Notes::default().write(&data).unwrap();
+        assert_eq!(found("made here"), Own::Copy { complete: false });
+        assert_eq!(found("restored"), Own::Data);
+        fs::write(data.join(BACKUP), "").unwrap();
+        assert_eq!(found("restored backup"), Own::Data);
+        fs::write(data.join(BACKUP), server::LABEL).unwrap();
+        assert_eq!(found("being copied"), Own::Copy { complete: false });
         fs::remove_dir_all(&base).unwrap();
     }
 

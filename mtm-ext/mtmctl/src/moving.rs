@@ -9,6 +9,7 @@ mod compare;
 mod dump;
 mod gate;
 mod hold;
+mod identity;
 mod indexes;
 mod large_objects;
 mod names;
@@ -83,10 +84,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         (false, false) => Wish::Follow,
     };
     let _alone = sides.alone()?;
+    let facts = sides.look(wish)?;
+    identity::require_same(&sides, facts, wish)?;
     if options.back || options.finish {
         return back::run(&sides, if options.back { Wish::Switch } else { Wish::Cancel });
     }
-    let facts = sides.look(wish)?;
     if facts.published && !facts.kept {
         nodes::no_other_keeps(&sides)?;
     }
@@ -100,6 +102,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     if begins && copies {
         check::run(&sides)?;
+    } else if copies && facts.published && !facts.loaded {
+        bail!("this move has begun with another --to; name that one, or give up with --cancel");
     }
     if options.check {
         return Ok(());

@@ -1,6 +1,7 @@
 //! Rows, by PostgreSQL's logical replication: the old side publishes, the new one subscribes.
 
 use super::gate;
+use super::identity;
 use super::sides::{FOREIGN, PRIVATE, Sides, TABLES};
 use super::steps::Facts;
 use super::trust;
@@ -74,7 +75,8 @@ pub(super) fn publish(sides: &Sides) -> Result<()> {
         "CREATE SCHEMA IF NOT EXISTS mtm_move; DO $do$ DECLARE other text := ({FOREIGN}); BEGIN \
            IF other IS NOT NULL THEN RAISE EXCEPTION '%', other; END IF; END $do$;"
     );
-    let sql = format!("{BEGIN} {schema} {CREATE} {PRIVATE} {} COMMIT;", add_tables());
+    let number = identity::shared_with(&sides.new)?;
+    let sql = format!("{BEGIN} {schema} {number} {CREATE} {PRIVATE} {} COMMIT;", add_tables());
     sides.old.ask(&sql, &[]).map(drop).context(
         "the old side's tables could not be published, and nothing was changed there; run this again",
     )

@@ -1,6 +1,7 @@
 //! Roles and definitions: brought by the new side's `pg_dump`, and compared ever after.
 
 use super::dump;
+use super::identity;
 use super::indexes;
 use super::roles;
 use super::sides::{PRIVATE, Sides, is_node, is_superuser};
@@ -122,7 +123,9 @@ fn load_with(sides: &Sides, programs: &Path) -> Result<()> {
         first = trust::nothing_present();
     }
     drop(looks);
-    let all = format!("BEGIN;\n{first}\n{roles}\n{dump}\n{later}\n{MARK} {PRIVATE}\nCOMMIT;\n");
+    let number = identity::shared_with(&sides.old)?;
+    let all =
+        format!("BEGIN;\n{first}\n{roles}\n{dump}\n{later}\n{MARK} {number} {PRIVATE}\nCOMMIT;\n");
     sides
         .new
         .ask_unseen(&all)

@@ -24,13 +24,29 @@ pub fn verify(conn: &mut Conn, node: NodeId) -> Result<(), ConnError> {
 /// # Errors
 /// As [`verify`].
 pub fn verify_in(conn: &mut Conn, cluster: u64, node: NodeId) -> Result<(), ConnError> {
-    // In this order, since the first file becomes the second.
-    let heads = conn.query(HEADS, &[config::PENDING, config::FILE])?;
-    let lines = config::identity_lines(cluster, node);
-    if heads.iter().flatten().flatten().any(|head| head.contains(&lines)) {
+    if is_named(conn, [config::PENDING, config::FILE], cluster, node)? {
         return Ok(());
     }
     Err(ConnError::Connection(format!(
         "the server at its address is not node {node} of this cluster"
     )))
+}
+
+/// Whether a server is a standby or a base backup of `node` of this node's cluster.
+///
+/// # Errors
+/// When it does not answer.
+pub fn is_copy_of(conn: &mut Conn, node: NodeId) -> Result<bool, ConnError> {
+    is_named(conn, [config::COPIED; 2], shmem::header().cluster_id.load(Ordering::Relaxed), node)
+}
+
+/// They are read in this order, so the first file may become the second meanwhile.
+fn is_named(
+    conn: &mut Conn,
+    files: [&str; 2],
+    cluster: u64,
+    node: NodeId,
+) -> Result<bool, ConnError> {
+    let lines = config::identity_lines(cluster, node);
+    Ok(conn.query(HEADS, &files)?.iter().flatten().flatten().any(|head| head.contains(&lines)))
 }

@@ -22,7 +22,7 @@ pub const FILE: &str = "multimaster.conf.state";
 /// The same before the node takes part.
 pub const PENDING: &str = "multimaster.conf.state.new";
 /// The same of the node from which this data directory was copied.
-const COPIED: &str = "multimaster.conf.state.copied";
+pub const COPIED: &str = "multimaster.conf.state.copied";
 /// What PostgreSQL finds at the first start from a base backup.
 const BACKUP_LABEL: &str = "backup_label";
 /// What makes a server a standby of another one.

@@ -8,7 +8,7 @@ use super::members::{self, Member, check_io, refuse};
 use crate::config::{self, Config};
 use crate::pg::spi::Spi;
 use crate::pg::{bgworker, proc, shmem, wal};
-use crate::{cluster, durable, machine, report};
+use crate::{addresses, cluster, durable, machine, report};
 use core::panic::AssertUnwindSafe;
 use core::sync::atomic::Ordering;
 use mtm_core::{Lsn, MAX_NODES, NodeId};
@@ -113,7 +113,13 @@ fn promote_standby(node_id: i32, conninfo: &str) -> i32 {
     }
     let begun = begun.changes.joining.iter().find(|joining| joining.conninfo == conninfo);
     let node = match begun {
-        Some(joining) => joining.node,
+        Some(joining) => {
+            let mut standby = connect(joining.node, conninfo);
+            if standby.ask(COPIED, &[]).is_some() {
+                check_origin(&mut standby, lost);
+            }
+            joining.node
+        }
         None if !members::config().set().contains(lost) => refuse(
             format!("node {lost} is no node of this cluster"),
             "What its standby has not received is not kept any more.",
@@ -200,14 +206,20 @@ fn connect(node: NodeId, conninfo: &str) -> Member {
 }
 
 fn check_origin(standby: &mut Member, lost: NodeId) {
-    let origin = standby.ask(COPIED, &[]);
-    if origin != Some(lost.to_string()) {
-        refuse(
-            format!("the server with this connection string is no standby of node {lost}"),
-            &origin.map_or_else(String::new, |origin| format!("It is one of node {origin}.")),
-            "",
-        );
-    }
+    let detail = match standby.ask(COPIED, &[]) {
+        None => String::new(),
+        Some(origin) if origin != lost.to_string() => format!("It is one of node {origin}."),
+        Some(_) => match addresses::is_copy_of(&mut standby.conn, lost) {
+            Ok(true) => return,
+            Ok(false) => "It belongs to another cluster.".to_owned(),
+            Err(error) => format!("{error}."),
+        },
+    };
+    refuse(
+        format!("the server with this connection string is no standby of node {lost}"),
+        &detail,
+        "",
+    )
 }
 
 /// Whether the standby has all that the others have let go of.

@@ -82,6 +82,7 @@ pub fn require_member(function: &str) -> NodeId {
             format!("{function}() cannot run in a transaction that has written")
         );
     }
+    super::outsiders::refuse_other_database();
     await_generation(|| {
         machine::look(|node| node.membership().status().0) == Some(NodeStatus::Recovery)
     });

@@ -135,6 +135,7 @@ fn end_workers() {
 fn unconfigure_node() {
     require_preload();
     require_superuser("take a node out of a multimaster cluster");
+    super::outsiders::refuse_other_database();
     // One that works alone loses nobody by leaving: the other of two nodes is lost, or there is none.
     let alone = machine::look(|node| {
         let membership = node.membership();

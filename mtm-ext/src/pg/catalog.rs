@@ -383,3 +383,10 @@ pub fn temporary_schema() -> Oid {
     unsafe { pg_sys::GetTempNamespaceState(&raw mut schema, &raw mut toast) };
     schema
 }
+
+/// `None` if it was dropped. Inside a transaction.
+pub fn database_name(database: Oid) -> Option<String> {
+    // SAFETY: a cache look-up, which gives a copy or null.
+    let name = unsafe { parse::bytes(pg_sys::get_database_name(database)) };
+    (!name.is_empty()).then(|| String::from_utf8_lossy(&name).into_owned())
+}

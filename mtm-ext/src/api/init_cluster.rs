@@ -250,6 +250,17 @@ fn check_all(conninfos: &[String]) -> Vec<Node> {
         }
     }
     problems.check();
+    for node in &mut nodes {
+        match take_turn(node) {
+            Err(error) => problems.other(format!(
+                "node {}: another mtm.init_cluster() may be at work there (see the advisory locks in pg_locks): {error}",
+                node.id
+            )),
+            Ok(()) if node.facts.member => problems.add(node.id, &Problem::Member),
+            Ok(()) => {}
+        }
+        problems.check();
+    }
     let mut harmless = Vec::new();
     let compared = hold_writers(&mut nodes).and_then(|()| {
         let mut conns: Vec<_> = nodes.iter_mut().map(|node| &mut node.conn).collect();
@@ -281,11 +292,19 @@ fn check_all(conninfos: &[String]) -> Vec<Node> {
     nodes
 }
 
+/// Waits for another call, and looks again: [`undo`] would take back what that one has made.
+fn take_turn(node: &mut Node) -> Result<(), ConnError> {
+    node.conn.query(init_writers::LIMIT_WAITS, &[])?;
+    node.conn.query("SELECT pg_catalog.pg_advisory_lock(1836346733, 1)", &[])?;
+    let rows = node.conn.query(&requirements::query(), &[])?;
+    if let Some(facts) = rows.first().and_then(|row| Facts::from_row(row)) {
+        node.facts = facts;
+    }
+    Ok(())
+}
+
 /// Lets those finish who write now, and refuses later ones. A single server can differ from no other one.
 fn hold_writers(nodes: &mut [Node]) -> Result<(), (usize, ConnError)> {
-    for node in nodes.iter_mut() {
-        node.conn.query(init_writers::LIMIT_WAITS, &[]).map_err(|error| (node.id, error))?;
-    }
     if nodes.len() == 1 {
         return Ok(());
     }

@@ -184,8 +184,14 @@ fn look(sessions: &mut Sessions, own: usize, table: &mut Table) -> Result<Vec<Fi
     }
     table.describe(&mut sessions.0[own])?;
     let differing = differences(sessions, table)?;
-    if differing.len() == MOST {
-        let name = &table.name;
+    let name = &table.name;
+    if differing.len() == MOST && table.pins_versions {
+        report::warning(
+            format!("the repair of table {name} may not be complete"),
+            &format!("Only the first {MOST} rows that differ between any nodes were looked at."),
+            "Run mtm.repair_rows() again, on each node that mtm.compare() names.",
+        );
+    } else if differing.len() == MOST {
         report::notice(format!("only the first {MOST} rows of table {name} that differ are shown"));
     }
     let mut found = Vec::new();

@@ -68,6 +68,7 @@ mod lock_table;
 mod log_messages;
 mod maintenance;
 mod many_rows;
+mod mix_ups;
 mod monitoring;
 mod move_faults;
 mod moved_fields;
@@ -105,6 +106,7 @@ mod past_the_cluster;
 mod peers;
 mod pending_checks;
 mod promises;
+mod raw_client;
 mod recipes;
 mod referee;
 mod refused_first;
@@ -305,6 +307,7 @@ const GROUPS: &[&[Check]] = &[
     renames::CHECKS,
     node_slots::CHECKS,
     reused_addresses::CHECKS,
+    mix_ups::CHECKS,
     namesakes::CHECKS,
     moved_fields::CHECKS,
     time_zones::CHECKS,

@@ -40,7 +40,7 @@ pub(super) fn done(mut command: Command) -> Result<String> {
     Ok(out.into_owned())
 }
 
-fn refused(mut command: Command) -> Result<String> {
+pub(super) fn refused(mut command: Command) -> Result<String> {
     let output = command.output().context("cannot run mtmctl")?;
     ensure!(!output.status.success(), "not refused: {command:?}");
     Ok(String::from_utf8_lossy(&output.stderr).into_owned())

@@ -4,7 +4,7 @@
 use super::arena::{Arena, flat};
 use super::checks;
 use super::failing::{admin, all_are_online, said_since, stays_out};
-use crate::cluster::Kind;
+use crate::cluster::{Cluster, Kind};
 use crate::server::{DATABASE, Server, free_ports, succeed};
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -33,7 +33,7 @@ impl<'a> State<'a> {
     pub(super) fn copy(of: &'a Server, name: &str) -> Result<Self> {
         let at = of.data.with_file_name(name);
         let mut command = Command::new("cp");
-        command.arg("-a").arg(&of.data).arg(&at);
+        command.arg("-aT").arg(&of.data).arg(&at);
         succeed(command, "cp")?;
         Ok(Self { of, at })
     }
@@ -215,14 +215,9 @@ fn copy_started_elsewhere(a: &Arena) -> Result<()> {
 /// It is online. A node that is added to it would get its slots on the real one.
 fn copy_of_the_only_node(a: &Arena) -> Result<()> {
     let cluster = a.cluster.beside("only", Kind::Multimaster, 1, &[])?;
-    let (real, port) = (cluster.node(1)?, cluster.free_ports(1)?);
-    real.stop()?;
-    let (data, log) = (State::copy(real, "copy")?.at, real.log.with_file_name("copy.log"));
-    let copy = Server { id: 1, port, data, log, pid: None };
-    copy.configure(&[("port".to_owned(), port.to_string())])?;
-    real.start()?;
+    let (real, copy) = (cluster.node(1)?, copy_of(&cluster, 1)?);
     copy.start()?;
-    let add = format!("SELECT mtm.add_node('host=127.0.0.1 port={port} dbname={DATABASE}')");
+    let add = format!("SELECT mtm.add_node('{}')", copy.conninfo());
     let refused = until("the copy says that it is one", Duration::from_secs(30), || {
         let refused = copy.connect()?.refused(&add)?;
         ensure!(refused.message == "this server is a copy of node 1", "{refused}");
@@ -233,6 +228,29 @@ fn copy_of_the_only_node(a: &Arena) -> Result<()> {
     let slots = real.connect_as(DATABASE, "mtm_admin")?.run("TABLE pg_replication_slots")?;
     ensure!(!flat(&slots).contains("mtm_slot_2"), "the real node keeps WAL for it");
     cluster.destroy()
+}
+
+/// The same as [`snapshot_of`] a node that is stopped for that.
+pub(super) fn copy_of(cluster: &Cluster, id: usize) -> Result<Server> {
+    cluster.node(id)?.stop()?;
+    let copy = snapshot_of(cluster, id)?;
+    cluster.node(id)?.start().map(|()| copy)
+}
+
+/// The files of an idle node, with a port of their own.
+pub(super) fn snapshot_of(cluster: &Cluster, id: usize) -> Result<Server> {
+    let (real, port) = (cluster.node(id)?, cluster.free_ports(1)?);
+    let state = until("no file vanishes meanwhile", Duration::from_secs(30), || {
+        State::copy(real, "copy").map(Some)
+    })?;
+    let lock = state.at.join("postmaster.pid");
+    if lock.exists() {
+        std::fs::remove_file(lock)?;
+    }
+    let copy =
+        Server { id, port, data: state.at, log: real.log.with_file_name("copy.log"), pid: None };
+    copy.configure(&[("port".to_owned(), port.to_string())])?;
+    Ok(copy)
 }
 
 fn stays_a_copy(copy: &Server) -> Result<()> {

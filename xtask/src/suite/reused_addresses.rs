@@ -4,6 +4,7 @@ use super::arena::Arena;
 use super::checks;
 use super::cut::stop_at_rest;
 use super::failing::{admin, all_are_online, said_since};
+use super::standby::standby_of;
 use crate::cluster::Kind;
 use crate::server::Server;
 use crate::wait::until;
@@ -113,10 +114,7 @@ fn a_stranger_has_lost_no_log(a: &Arena) -> Result<()> {
 fn a_standby_follows_no_stranger(a: &Arena) -> Result<()> {
     let other = cluster(a, "unrelated", 1)?;
     let own = misled(a, "followed", 1, other.cluster.node(1)?)?;
-    let port = own.cluster.free_ports(1)?;
-    let standby = Server::new(9, &own.cluster.dir.join("standby"), port);
-    standby.clone_from(own.cluster.node(1)?, "standby")?;
-    standby.configure(&[("port".to_owned(), port.to_string())])?;
+    let standby = standby_of(&own.cluster, 1)?;
     own.cluster.node(1)?.discard()?;
     standby.start()?;
     let refused = says(&standby, "is not node 1 of this cluster", 1);

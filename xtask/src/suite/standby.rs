@@ -172,7 +172,7 @@ fn a_failed_promotion_takes_nobody_out(a: &Arena) -> Result<()> {
     own.cluster.destroy()
 }
 
-fn is_ready(standby: &Server, from: u64) -> Result<()> {
+pub(super) fn is_ready(standby: &Server, from: u64) -> Result<()> {
     until("the standby is ready", Duration::from_secs(30), || {
         Ok((said_since(standby, from, READY)? > 0).then_some(()))
     })
@@ -185,12 +185,18 @@ fn with_standby(a: &Arena, name: &str, statements: &str) -> Result<(Cluster, Ser
         "CREATE ROLE sb_owner LOGIN; ALTER DATABASE {DATABASE} OWNER TO sb_owner;
          SET ROLE sb_owner; {statements}"
     ))?;
-    let port = cluster.free_ports(1)?;
-    let standby = Server::new(9, &cluster.dir.join("standby"), port);
-    standby.clone_from(cluster.node(1)?, "standby")?;
-    standby.configure(&[("port".to_owned(), port.to_string())])?;
+    let standby = standby_of(&cluster, 1)?;
     standby.start()?;
     Ok((cluster, standby))
+}
+
+/// It is not started yet.
+pub(super) fn standby_of(cluster: &Cluster, node: usize) -> Result<Server> {
+    let port = cluster.free_ports(1)?;
+    let standby = Server::new(9, &cluster.dir.join("standby"), port);
+    standby.clone_from(cluster.node(node)?, "standby")?;
+    standby.configure(&[("port".to_owned(), port.to_string())])?;
+    Ok(standby)
 }
 
 /// Expressions of PL/pgSQL and its COMMIT are no statements to the server.

@@ -3,15 +3,14 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::raw_client::RawClient;
 use super::stream_reader::Slot;
-use crate::server::DATABASE;
 use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
 use mtm_core::Lsn;
 use mtm_logrep::stream::{Keepalive, Packet, StreamMessage};
 use std::collections::BTreeSet;
-use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 checks!("stream_order":
@@ -27,58 +26,25 @@ const ANSWER_EVERY: Duration = Duration::from_millis(2);
 
 /// A connection on which a walsender streams, without what clients' libraries do by themselves.
 struct Walsender {
-    socket: TcpStream,
+    client: RawClient,
     answered: Instant,
     confirmed: Lsn,
 }
 
 impl Walsender {
     fn start(port: u16, slot: &str) -> Result<Self> {
-        let socket = TcpStream::connect(("127.0.0.1", port))?;
-        socket.set_read_timeout(Some(LIMIT))?;
-        let mut this = Self { socket, answered: Instant::now(), confirmed: Lsn(0) };
-        let mut hello = 196_608_u32.to_be_bytes().to_vec();
-        for word in ["user", DATABASE, "database", DATABASE, "replication", "database", ""] {
-            hello.extend_from_slice(word.as_bytes());
-            hello.push(0);
-        }
-        this.send(None, &hello)?;
-        this.until(b'Z')?;
+        let mut client = RawClient::connect(port, &["replication", "database"], LIMIT)?;
         let start = format!("START_REPLICATION SLOT {slot} LOGICAL 0/0 (\"mode\" 'normal')\0");
-        this.send(Some(b'Q'), start.as_bytes())?;
-        this.until(b'W')?;
-        Ok(this)
-    }
-
-    fn send(&mut self, kind: Option<u8>, body: &[u8]) -> Result<()> {
-        let mut bytes: Vec<u8> = kind.into_iter().collect();
-        bytes.extend(u32::try_from(body.len() + 4)?.to_be_bytes());
-        bytes.extend(body);
-        Ok(self.socket.write_all(&bytes)?)
-    }
-
-    fn next(&mut self) -> Result<(u8, Vec<u8>)> {
-        let mut head = [0; 5];
-        self.socket.read_exact(&mut head)?;
-        let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
-        let mut body = vec![0; length.checked_sub(4).context("a length")?];
-        self.socket.read_exact(&mut body)?;
-        if head[0] == b'E' {
-            bail!("the walsender fails: {}", String::from_utf8_lossy(&body));
-        }
-        Ok((head[0], body))
-    }
-
-    fn until(&mut self, wanted: u8) -> Result<()> {
-        while self.next()?.0 != wanted {}
-        Ok(())
+        client.send(Some(b'Q'), start.as_bytes())?;
+        client.until(b'W')?;
+        Ok(Self { client, answered: Instant::now(), confirmed: Lsn(0) })
     }
 
     /// The next message of the stream. Says now and then what is confirmed; as long as that is
     /// nothing, the walsender tells its place whenever it may.
     fn copied(&mut self) -> Result<Vec<u8>> {
         let begun = Instant::now();
-        self.socket.set_read_timeout(Some(ANSWER_EVERY))?;
+        self.client.socket.set_read_timeout(Some(ANSWER_EVERY))?;
         loop {
             if self.answered.elapsed() > ANSWER_EVERY {
                 let mut answer = vec![b'r'];
@@ -86,16 +52,16 @@ impl Walsender {
                     answer.extend(self.confirmed.0.to_be_bytes());
                 }
                 answer.extend([0; 9]);
-                self.send(Some(b'd'), &answer)?;
+                self.client.send(Some(b'd'), &answer)?;
                 self.answered = Instant::now();
             }
-            match self.socket.peek(&mut [0]) {
+            match self.client.socket.peek(&mut [0]) {
                 Err(e) if e.kind() == ErrorKind::WouldBlock && begun.elapsed() < LIMIT => {}
                 other => break other.map(drop)?,
             }
         }
-        self.socket.set_read_timeout(Some(LIMIT))?;
-        let (kind, body) = self.next()?;
+        self.client.socket.set_read_timeout(Some(LIMIT))?;
+        let (kind, body) = self.client.next()?;
         ensure!(kind == b'd', "a message of kind {}", char::from(kind));
         Ok(body)
     }

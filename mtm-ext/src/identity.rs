@@ -145,6 +145,11 @@ pub fn own_name() -> u64 {
     name_of(&sqlrun::in_transaction(own_server))
 }
 
+/// Whether this is what [`SERVER`] says here; `None` until this node has read its state.
+pub fn is_own(server: &str) -> Option<bool> {
+    look(|identity| identity.claim(identity.node).life == name_of(server))
+}
+
 /// A number for what [`SERVER`] says, never 0.
 fn name_of(server: &str) -> u64 {
     crate::config::checksum(server).max(1)

@@ -6,7 +6,8 @@ use crate::pg::conn::{Conn, ConnError};
 use crate::pg::connecting::{Opening, Progress};
 use crate::pg::waitset::{WaitSet, Watch};
 use crate::pg::{proc, shmem};
-use crate::{guc, health, machine, report};
+use crate::requirements::SERVER;
+use crate::{cluster, guc, health, identity, machine, report};
 use core::sync::atomic::Ordering;
 use mtm_core::{GenNum, Instant};
 use mtm_generations::Input as Generation;
@@ -47,10 +48,19 @@ const REQUIRE_REFEREE: &str = "DO $$ BEGIN \
 
 /// What there is of the connection.
 enum State {
-    Down { until: Instant },
+    Down {
+        until: Instant,
+    },
+    /// Asks who answers at this node's own address, before each connection while no peer knows this server.
+    Verifying(Opening),
     Opening(Opening),
     Idle(Conn),
-    Asked { conn: Conn, question: Question, refusal: Option<ConnError>, until: Instant },
+    Asked {
+        conn: Conn,
+        question: Question,
+        refusal: Option<ConnError>,
+        until: Instant,
+    },
 }
 
 #[derive(Clone, Copy)]
@@ -66,6 +76,8 @@ pub struct Referee {
     /// Empty if there is none.
     conninfo: String,
     state: State,
+    /// The last answer at this node's address was another server's.
+    is_copy: bool,
     /// A question that waits for the connection, and until when.
     grant: Option<(GenNum, Instant)>,
     cleaned: (GenNum, Instant),
@@ -78,6 +90,7 @@ impl Default for Referee {
         Self {
             conninfo: String::new(),
             state: State::Down { until: start },
+            is_copy: false,
             grant: None,
             cleaned: (GenNum(0), start),
             look: start,
@@ -87,6 +100,17 @@ impl Default for Referee {
 
 fn answer_us() -> u64 {
     u64::from(guc::connect_timeout_s(ANSWER_S)) * 1_000_000
+}
+
+fn is_admitted() -> bool {
+    shmem::header().peers_set().iter().any(identity::is_admitted_by)
+}
+
+fn ask_own_address() -> Option<Opening> {
+    let (own, name) =
+        (shmem::conninfo(shmem::header().me()?), [("application_name", cluster::ADMIN)]);
+    let deadline = proc::now().plus_us(answer_us());
+    Opening::start(&own, &name, deadline, &format!("SELECT {SERVER}"), "").ok()
 }
 
 impl Referee {
@@ -134,7 +158,7 @@ impl Referee {
     pub fn watch(&self) -> Option<Watch> {
         match &self.state {
             State::Down { .. } => None,
-            State::Opening(opening) => Some(opening.watch()),
+            State::Verifying(opening) | State::Opening(opening) => Some(opening.watch()),
             State::Idle(conn) | State::Asked { conn, .. } => Some(Watch::new(conn, true, false)),
         }
     }
@@ -145,7 +169,7 @@ impl Referee {
         let state = match &self.state {
             _ if self.conninfo.is_empty() => u64::MAX,
             State::Down { until } | State::Asked { until, .. } => until.since(now),
-            State::Opening(opening) => opening.deadline().since(now),
+            State::Verifying(opening) | State::Opening(opening) => opening.deadline().since(now),
             State::Idle(_) => u64::MAX,
         };
         state.min(self.look.since(now))
@@ -175,7 +199,9 @@ impl Referee {
         let down = State::Down { until: now.plus_us(RETRY_US) };
         self.state = match core::mem::replace(&mut self.state, down) {
             State::Down { until } if until > now => State::Down { until },
-            State::Down { .. } => State::Opening(self.open()?),
+            State::Down { .. } if is_admitted() => State::Opening(self.open()?),
+            State::Down { .. } => self.verify(ask_own_address())?,
+            State::Verifying(opening) => self.verify(Some(opening))?,
             State::Opening(opening) => match opening.poll()? {
                 Progress::Waits(opening) => State::Opening(opening),
                 Progress::Open(conn, _) => {
@@ -203,6 +229,24 @@ impl Referee {
             }
         };
         Ok(())
+    }
+
+    /// A snapshot of a node's disk would get the grant, and keep it from both real nodes. A node need not reach its own
+    /// address: only another server's answer counts against it.
+    fn verify(&mut self, opening: Option<Opening>) -> Result<State, ConnError> {
+        match opening.and_then(|opening| opening.poll().ok()) {
+            Some(Progress::Waits(opening)) => return Ok(State::Verifying(opening)),
+            Some(Progress::Open(_, Some(server))) => match identity::is_own(&server) {
+                Some(is_own) => self.is_copy = !is_own,
+                None => return Ok(State::Down { until: proc::now().plus_us(LOOK_US) }),
+            },
+            _ => {}
+        }
+        if self.is_copy {
+            let why = "it is not asked, since another server has answered at this node's address";
+            return Err(ConnError::Connection(why.to_owned()));
+        }
+        self.open().map(State::Opening)
     }
 
     fn open(&self) -> Result<Opening, ConnError> {

@@ -3,9 +3,10 @@
 
 use super::arena::{Arena, flat};
 use super::checks;
-use super::failing::admin;
+use super::failing::{admin, said_since};
 use super::failover::{GO_ON_WITHIN, all_is_well, all_online};
 use super::load::{Plan, under_load};
+use super::older_state::snapshot_of;
 use crate::cluster::{Cluster, Kind};
 use crate::server::{DATABASE, Server};
 use crate::wait::until;
@@ -16,6 +17,7 @@ checks!("referee":
     either_node_goes_on_alone,
     both_lost_one_after_the_other,
     referee_away,
+    a_copy_gets_no_grant,
     rows_without_identity_keep_nobody_out,
 );
 
@@ -213,5 +215,30 @@ fn rows_without_identity_keep_nobody_out(a: &Arena) -> Result<()> {
     duo.node(2)?.start()?;
     all_online(&duo.nodes)?;
     duo.nodes.expect("SELECT count(*), count(v) FROM whole", "4,1")?;
+    duo.end()
+}
+
+/// A snapshot of a disk is of the present generation. With its grant the real nodes could not go on alone.
+fn a_copy_gets_no_grant(a: &Arena) -> Result<()> {
+    let duo = Duo::start(a, "copied")?;
+    let copy = snapshot_of(&duo.nodes.cluster, 1)?;
+    copy.configure(&[("multimaster.connect_timeout".to_owned(), "20".to_owned())])?;
+    copy.start()?;
+    let tried = until("the copy wants to go on alone", WITHIN, || {
+        let reason =
+            copy.connect_as(DATABASE, "mtm_admin")?.one("SELECT reason FROM mtm.status()")?;
+        ensure!(
+            reason.contains("is not the one at the address") || !duo.grant()?.is_empty(),
+            "{reason}"
+        );
+        Ok(Some(()))
+    })
+    .and_then(|()| {
+        ensure!(said_since(&copy, 0, "it is not asked")? > 0, "grant: {}", duo.grant()?);
+        duo.node(1)?.discard()?;
+        duo.writes(2, 1)
+    });
+    copy.discard()?;
+    tried?;
     duo.end()
 }

@@ -16,6 +16,8 @@ const TAG: u8 = b'C';
 /// `NoticeResponse`, and `PortalSuspended`, which comes in the place of the tag.
 const NOTICE: u8 = b'N';
 const SUSPENDED: u8 = b's';
+/// `CloseComplete`: some drivers close a portal or a statement between its execution and the Sync.
+const CLOSED: u8 = b'3';
 
 /// How much of an answer is held.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,10 +86,16 @@ pub fn let_go() {
     INSISTS.set(false);
 }
 
-/// The client will not get what is held.
-pub fn discard() {
+/// The client will not get what is held. Returns for how many Close messages it still lacks [`confirm_close`].
+pub fn discard() -> usize {
     let_go();
-    MESSAGES.take();
+    MESSAGES.take().ends.iter().filter(|(kind, _)| *kind == CLOSED).count()
+}
+
+/// Answers one of them, behind the tag.
+pub fn confirm_close() {
+    // SAFETY: a message without bytes.
+    unsafe { put(CLOSED as c_char, core::ptr::null(), 0) };
 }
 
 /// The tag that `send` sends is what the client gets in the place of the next one.
@@ -134,10 +142,11 @@ fn release() {
 fn keep(kind: u8, body: &[u8]) -> bool {
     let insists = INSISTS.get();
     (HELD.get() == Held::Rows && matches!(kind, COLUMNS | ROW | TAG)
+        || HELD.get() == Held::Whole && kind == CLOSED
         || insists && matches!(kind, NOTICE | SUSPENDED))
         && MESSAGES.with_borrow_mut(|messages| {
             let end = messages.bytes.len() + body.len();
-            let fits = insists || end <= MOST;
+            let fits = insists || end.max(messages.ends.len()) <= MOST;
             if fits {
                 messages.bytes.extend_from_slice(body);
                 messages.ends.push((kind, end));

@@ -118,6 +118,8 @@ struct Again {
     statement: Statement,
     /// In the extended protocol the answer is whole before the commit, and its columns were described before it.
     is_extended: bool,
+    /// How many Close messages have come between its execution and the Sync.
+    closes: usize,
     /// The statement that the server's log names.
     logged: *const c_char,
 }
@@ -174,7 +176,7 @@ unsafe extern "C-unwind" fn begin() -> Again {
     let statement = single_statement::take().expect("it is kept");
     // An optimistic execution does not count. The next one asks for its row, and so waits for the winner.
     let tries = TRIES.get() + i32::from(RISK.get() != Risk::Taken);
-    held_answer::discard();
+    let closes = held_answer::discard();
     timeouts::resume_statement();
     // SAFETY: nothing of the server's commit has happened that an abort would not expect: an ERROR may be raised here. The
     // text lives as long as the client's message.
@@ -188,7 +190,7 @@ unsafe extern "C-unwind" fn begin() -> Again {
         if tries > 0 {
             pause(tries);
         }
-        Again { statement, is_extended, logged }
+        Again { statement, is_extended, closes, logged }
     }
 }
 
@@ -278,5 +280,6 @@ unsafe extern "C-unwind" fn end(
         // In the simple protocol the server sends the first execution's tag after its commit.
         if again.is_extended { send() } else { held_answer::replace_tag(send) }
     }
+    (0..again.closes).for_each(|_| held_answer::confirm_close());
     timeouts::stop_statement();
 }

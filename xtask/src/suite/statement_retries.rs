@@ -2,6 +2,7 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::raw_client::RawClient;
 use crate::session::{Session, SqlError};
 use crate::wait::until;
 use anyhow::{Result, bail, ensure};
@@ -11,6 +12,7 @@ checks!("statement_retries":
     the_client_gets_the_last_answer,
     what_must_not_be_done_twice,
     several_in_one_pipeline,
+    closed_before_the_sync,
     prepared_by_sql_and_bound_by_a_driver,
     errors_of_the_second_execution,
     the_loser_is_told_what_and_who,
@@ -201,6 +203,34 @@ fn several_in_one_pipeline(a: &Arena) -> Result<()> {
         a.expect("SELECT sum(n), (SELECT count(*) FROM str_piped_log) FROM str_piped", "0,0")?;
     }
     Ok(())
+}
+
+/// As sqlx does with each portal.
+fn closed_before_the_sync(a: &Arena) -> Result<()> {
+    table(a, "str_closed")?;
+    let settings = ["multimaster.row_locks", "off", "test.gate", "on"];
+    let mut client = RawClient::connect(a.cluster.node(1)?.port, &settings, WITHIN)?;
+    let mut update = || -> Result<String> {
+        for (kind, body) in [
+            (b'P', &b"s\0UPDATE str_closed SET n = n + 1 RETURNING n\0\0\0"[..]),
+            (b'B', b"\0s\0\0\0\0\0\0\0"),
+            (b'E', &[0; 5]),
+            (b'C', b"P\0"),
+            (b'C', b"Ss\0"),
+            (b'S', b""),
+        ] {
+            client.send(Some(kind), body)?;
+        }
+        let mut kinds = String::new();
+        while !kinds.ends_with('Z') {
+            kinds.push(client.next()?.0.into());
+        }
+        Ok(kinds)
+    };
+    let winner = "UPDATE str_closed SET n = 10; DELETE FROM str_closed WHERE id = 2";
+    let answers = [loses(a, "str_closed", winner, &mut update)??, update()?];
+    ensure!(answers == ["12DC33Z"; 2], "{answers:?}");
+    a.expect("TABLE str_closed", "1,12")
 }
 
 fn errors_of_the_second_execution(a: &Arena) -> Result<()> {

@@ -163,7 +163,7 @@ unsafe extern "C-unwind" fn redirect_argument(node: *mut pg_sys::Node, none: *mu
     unsafe {
         if !node.is_null() && (*node).type_ == NodeTag::T_FuncExpr {
             let call = node.cast::<pg_sys::FuncExpr>();
-            advisory::exchange(call);
+            redirect_lock(call);
             if (*call).funcid.to_u32() == pg_sys::F_PG_NOTIFY
                 && let ours = notify::ours()
                 && ours != pg_sys::InvalidOid
@@ -175,10 +175,63 @@ unsafe extern "C-unwind" fn redirect_argument(node: *mut pg_sys::Node, none: *mu
     }
 }
 
+/// [`advisory::exchange`], with a warning for a key that is another one on each node.
+///
+/// # Safety
+/// As that.
+unsafe fn redirect_lock(call: *mut pg_sys::FuncExpr) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        if advisory::takes((*call).funcid.to_u32()) {
+            if counts_with_oid((*call).args.cast(), core::ptr::null_mut()) {
+                warn_of_oid();
+            }
+            advisory::exchange(call);
+        }
+    }
+}
+
+/// Whether an expression makes an integer of an OID. A plain frame within the server's walker.
+unsafe extern "C-unwind" fn counts_with_oid(node: *mut pg_sys::Node, none: *mut c_void) -> bool {
+    // SAFETY: null or a node, read as what its tag says.
+    unsafe {
+        let is_cast = match node.as_ref().map(|node| node.type_) {
+            Some(NodeTag::T_FuncExpr) => {
+                (*node.cast::<pg_sys::FuncExpr>()).funcid == pg_sys::F_INT8_OID
+            }
+            Some(NodeTag::T_RelabelType) => {
+                let cast = &*node.cast::<pg_sys::RelabelType>();
+                cast.resulttype == pg_sys::INT4OID
+                    && matches!(
+                        pg_sys::exprType(cast.arg.cast()),
+                        pg_sys::OIDOID | pg_sys::REGCLASSOID
+                    )
+            }
+            _ => false,
+        };
+        is_cast || expression_tree_walker(node, counts_with_oid, none)
+    }
+}
+
+#[pgrx::pg_guard]
+extern "C-unwind" fn warn_of_oid() {
+    if (callbacks().advisory_locks_travel)() && is_first_warning("an OID") {
+        report::warning(
+            "an advisory lock with an OID in its key may not exclude other nodes",
+            "A table has another OID on each node.",
+            "Use hashtext() of its name.",
+        );
+    }
+}
+
+fn is_first_warning(about: &'static str) -> bool {
+    thread_local!(static WARNED: RefCell<HashSet<&'static str>> = RefCell::default());
+    WARNED.with_borrow_mut(|warned| warned.insert(about))
+}
+
 /// The server prepares a call. A warning, once in a session, if that would lock or notify here only, where ours would reach
 /// all nodes. No error: such statements have worked with earlier releases, and it may never come to the call.
 pub(super) fn warn_of_missed(function: pg_sys::Oid) {
-    thread_local!(static WARNED: RefCell<HashSet<&'static str>> = RefCell::default());
     let what = match function.to_u32() {
         pg_sys::F_PG_NOTIFY if notify::travels() && notify::ours() != pg_sys::InvalidOid => {
             "pg_notify()"
@@ -188,7 +241,7 @@ pub(super) fn warn_of_missed(function: pg_sys::Oid) {
         }
         _ => return,
     };
-    if WARNED.with_borrow_mut(|warned| warned.insert(what)) {
+    if is_first_warning(what) {
         report::warning(
             format!("{what} in this place acts on this node only"),
             "Only calls in queries and in arguments of CALL reach other nodes.",
@@ -232,7 +285,7 @@ unsafe extern "C-unwind" fn redirect(node: *mut pg_sys::Node, context: *mut c_vo
                 let call = node.cast::<pg_sys::FuncExpr>();
                 let all = *context.cast::<bool>();
                 if all {
-                    advisory::exchange(call);
+                    redirect_lock(call);
                 }
                 let ours = match (*call).funcid.to_u32() {
                     pg_sys::F_PG_NOTIFY => notify::ours(),

@@ -18,6 +18,7 @@ checks!("advisory":
     a_transactions_lock_ends_when_all_see_its_commit,
     in_functions_views_and_prepared_statements,
     calls_outside_of_queries,
+    an_oid_as_the_key_gets_a_warning,
     timeouts_and_cancel_end_the_wait,
     one_of_a_deadlock_gives_way,
     who_shares_leaves_the_line_in_a_circle,
@@ -457,5 +458,27 @@ fn who_shares_leaves_the_line_of_his_own_server(a: &Arena) -> Result<()> {
         })??;
         Ok(())
     })??;
+    Ok(())
+}
+
+/// Each node would lock another number.
+fn an_oid_as_the_key_gets_a_warning(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE adv_jobs(id int PRIMARY KEY)")?;
+    for (key, warnings) in [
+        ("'adv_jobs'::regclass::int, id", 1),
+        ("tableoid::int, id", 1),
+        ("'adv_jobs'::regclass::oid::bigint << 32 | id", 1),
+        ("hashtext(tableoid::regclass::text), id", 0),
+        ("(SELECT 1), id", 0),
+    ] {
+        let session = a.on(1)?;
+        session
+            .run(&format!("SELECT pg_try_advisory_xact_lock({key}) FROM adv_jobs;").repeat(2))?;
+        let said = session.notices();
+        ensure!(
+            said.iter().filter(|one| one.contains("an OID")).count() == warnings,
+            "{key}: {said:?}"
+        );
+    }
     Ok(())
 }

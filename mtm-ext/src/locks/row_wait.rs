@@ -274,7 +274,11 @@ unsafe extern "C-unwind" fn lock_rows(
         watched.changing = core::ptr::null_mut();
         (!watched.enough).then_some(watched.taker)
     });
-    let Some(taker) = taker.flatten() else { return true };
+    let Some(taker) = taker.flatten() else {
+        // SAFETY: the plan has just given a row, so the server walks no list of checks.
+        unsafe { leave_insert_alone(plan) };
+        return true;
+    };
     // SAFETY: a row of this plan, for whoever takes it.
     unsafe {
         pg_sys::slot_getallattrs(slot);
@@ -290,6 +294,23 @@ unsafe extern "C-unwind" fn lock_rows(
             Taker::Locks(state) => lock_marked(plan, state, slot),
             Taker::Merges => true,
         }
+    }
+}
+
+/// The further rows of an INSERT that has asked enough do not come by here.
+///
+/// # Safety
+/// Between two rows of the plan.
+unsafe fn leave_insert_alone(plan: *mut pg_sys::PlanState) {
+    let known = with_watched(plan, |watched| {
+        matches!(watched.taker, Taker::Inserts(_))
+            .then(|| (watched.next, core::mem::take(&mut watched.targets)))
+    });
+    let Some((next, targets)) = known.flatten() else { return };
+    // SAFETY: the caller's promise; it gets its own function back, and its tables are open.
+    unsafe {
+        pg_sys::ExecSetExecProcNode(plan, Some(next));
+        targets.iter().for_each(|target| check_options::remove_all(target.info));
     }
 }
 

@@ -28,6 +28,8 @@ checks!("value_waits":
     values_leave_places_for_an_upserts_rows,
     values_of_copy,
     slots_of_a_counter,
+    checks_stay_when_an_insert_asks_no_more,
+    an_upsert_by_a_sequences_value,
     a_row_that_leaves_a_partial_index,
     a_value_that_is_given_up,
     a_value_that_is_given_up_and_taken_again,
@@ -561,4 +563,31 @@ fn values_of_rows_that_move_unforeseen(a: &Arena) -> Result<()> {
     )?;
     let sent = "UPDATE vw_sent SET id = id WHERE id = 3";
     are_duplicates(a, &[("INSERT INTO vw_sent VALUES (160, 3)", sent)])
+}
+
+/// No other node gets that value, but it may have the row.
+fn an_upsert_by_a_sequences_value(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE SEQUENCE vw_turn MAXVALUE 30 CYCLE; CREATE TABLE vw_ring(id int PRIMARY KEY, n int);
+         INSERT INTO vw_ring SELECT g, 0 FROM generate_series(1, 30) g",
+    )?;
+    let upsert = "INSERT INTO vw_ring VALUES (nextval('vw_turn'), 7) ON CONFLICT (id) DO";
+    follows(a, "UPDATE vw_ring SET n = 1", &format!("{upsert} UPDATE SET n = vw_ring.n + 1"))?;
+    a.expect("SELECT sum(n) FROM vw_ring", "31")?;
+    follows(a, "DELETE FROM vw_ring", &format!("{upsert} NOTHING"))?;
+    a.expect("SELECT sum(n) FROM vw_ring", "7")
+}
+
+/// Our check is in one list with those of views and policies.
+fn checks_stay_when_an_insert_asks_no_more(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE vw_long(id int PRIMARY KEY);
+         CREATE VIEW vw_short AS SELECT * FROM vw_long WHERE id < 120000 WITH CHECK OPTION",
+    )?;
+    let session = a.on(1)?;
+    session.run("PREPARE fills AS INSERT INTO vw_short SELECT generate_series(1, 120000)")?;
+    fails(&session, "EXECUTE fills", "44000")?;
+    fails(&session, "EXPLAIN ANALYZE EXECUTE fills", "44000")
 }

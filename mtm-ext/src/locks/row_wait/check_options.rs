@@ -20,12 +20,8 @@ pub(super) unsafe fn add(
     // SAFETY: the caller's promise. The server walks both lists side by side, and of a check that is passed it reads only
     // the kind and the function. The first list may be the plan's, which is not ours to change.
     unsafe {
-        let is_ours = |one: *mut pg_sys::ExprState| {
-            let function = one.as_ref().and_then(|one| one.evalfunc);
-            function.is_some_and(|function| function as usize == check as *const () as usize)
-                && kind_of(one) == kind
-        };
-        if elements((*info).ri_WithCheckOptionExprs).into_iter().any(is_ours) {
+        let mut all = elements((*info).ri_WithCheckOptionExprs).into_iter();
+        if all.any(|one| is_ours(one) && kind_of(one) == kind) {
             return;
         }
         let before = pg_sys::MemoryContextSwitchTo((*(*state).ps.state).es_query_cxt);
@@ -48,6 +44,30 @@ pub(super) unsafe fn add(
             pg_sys::lappend((*info).ri_WithCheckOptionExprs, prepared.cast());
         pg_sys::MemoryContextSwitchTo(before);
     }
+}
+
+/// Takes back what [`add`] has given this table.
+///
+/// # Safety
+/// Its statement runs, and checks no row just now.
+pub(super) unsafe fn remove_all(info: *mut pg_sys::ResultRelInfo) {
+    // SAFETY: the caller's promise. Ours are the last ones; a list that has none stays as it is.
+    unsafe {
+        let all = elements((*info).ri_WithCheckOptionExprs).into_iter();
+        let others = all.filter(|one| !is_ours(*one)).count() as i32;
+        for list in [&raw mut (*info).ri_WithCheckOptions, &raw mut (*info).ri_WithCheckOptionExprs]
+        {
+            *list = pg_sys::list_truncate(*list, others);
+        }
+    }
+}
+
+/// # Safety
+/// A check of a running statement, or null.
+unsafe fn is_ours(prepared: *mut pg_sys::ExprState) -> bool {
+    // SAFETY: the caller's promise.
+    let function = unsafe { prepared.as_ref() }.and_then(|one| one.evalfunc);
+    function.is_some_and(|function| function as usize == check as *const () as usize)
 }
 
 /// # Safety

@@ -55,7 +55,7 @@ struct Unique {
 /// A table that gets new rows.
 #[derive(Debug)]
 pub(super) struct Target {
-    info: *mut pg_sys::ResultRelInfo,
+    pub(super) info: *mut pg_sys::ResultRelInfo,
     source: Source,
     /// Indexes of its ON CONFLICT.
     arbiters: Vec<Unique>,
@@ -71,7 +71,7 @@ pub(super) struct Target {
 }
 
 /// Whether rows of other nodes can have the same value of a unique index as rows of this INSERT. Partitions
-/// may have indexes and triggers that their table has not.
+/// may have indexes and triggers that their table has not. An ON CONFLICT expects rows that have even this node's own values.
 ///
 /// # Safety
 /// A statement that is about to run.
@@ -82,7 +82,10 @@ pub(super) unsafe fn may_meet_others(state: *mut pg_sys::ModifyTableState) -> bo
         let about = &*(*relation).rd_rel;
         let is_partitioned = about.relkind as u8 == pg_sys::RELKIND_PARTITIONED_TABLE;
         is_partitioned
-            || about.relhasindex && shared_rows::is_shared(relation) && has_asked_index(state)
+            || about.relhasindex
+                && shared_rows::is_shared(relation)
+                && (on_conflict(state) != OnConflictAction::ONCONFLICT_NONE
+                    || has_asked_index(state))
     }
 }
 

@@ -367,12 +367,10 @@ impl Applier {
         let mut slots = open.batch(rest.len());
         // SAFETY: as COPY FROM does, on an open table of this transaction; the slots are its own.
         unsafe {
-            for (new, slot) in rest.iter().zip(&slots) {
-                self.store(&open, table, new, None, *slot);
-            }
+            self.store_all(&open, table, rest, None, &slots);
             change::insert_batch(&open, &mut slots, &mut self.pending);
+            self.changed.batch(open.rel, open.key, &slots);
             for slot in slots {
-                self.changed.row(open.rel, open.key, slot);
                 pg_sys::ExecClearTuple(slot);
             }
         }
@@ -574,8 +572,24 @@ impl Applier {
         base: Option<*mut pg_sys::TupleTableSlot>,
         into: *mut pg_sys::TupleTableSlot,
     ) {
+        // SAFETY: the caller's promise.
+        unsafe { self.store_all(open, table, &[*row], base, &[into]) }
+    }
+
+    /// The same for rows that have a slot each.
+    ///
+    /// # Safety
+    /// As [`Self::store`].
+    unsafe fn store_all(
+        &mut self,
+        open: &Open,
+        table: u32,
+        rows: &[Tuple<'_>],
+        base: Option<*mut pg_sys::TupleTableSlot>,
+        slots: &[*mut pg_sys::TupleTableSlot],
+    ) {
         let target = target_mut(&mut self.targets, &self.described[table as usize]);
-        if row.len() != target.columns.len() {
+        if rows.iter().any(|row| row.len() != target.columns.len()) {
             error::malformed(&"a row has another number of columns than its table");
         }
         let (context, committed) = (target.context(), self.is_committed);
@@ -583,29 +597,27 @@ impl Applier {
         // SAFETY: the caller's promise; values live in the row's memory context.
         unsafe {
             let before = pg_sys::MemoryContextSwitchTo(open.row_context());
-            clear(into);
             let _unchecked = Unchecked::begin(&target.domains);
             if let Some(base) = base {
                 pg_sys::slot_getallattrs(base);
             }
-            let attributes = super::types::attributes((*into).tts_tupleDescriptor);
-            for (column, value) in target.columns.iter_mut().zip(row.values()) {
-                let (at, typid) = (column.at, attributes[column.at].atttypid);
-                match (value, base) {
-                    (Value::Unchanged, Some(base)) => {
+            for (row, &into) in rows.iter().zip(slots) {
+                clear(into);
+                let attributes = super::types::attributes((*into).tts_tupleDescriptor);
+                for (column, value) in target.columns.iter_mut().zip(row.values()) {
+                    let (at, typid) = (column.at, attributes[column.at].atttypid);
+                    if let (Value::Unchanged, Some(base)) = (value, base) {
                         *(*into).tts_values.add(at) = *(*base).tts_values.add(at);
                         *(*into).tts_isnull.add(at) = *(*base).tts_isnull.add(at);
-                    }
-                    _ => {
-                        if let Some(datum) = column.take(typid, value, scratch, context, committed)
-                        {
-                            *(*into).tts_values.add(at) = datum;
-                            *(*into).tts_isnull.add(at) = false;
-                        }
+                    } else if let Some(datum) =
+                        column.take(typid, value, scratch, context, committed)
+                    {
+                        *(*into).tts_values.add(at) = datum;
+                        *(*into).tts_isnull.add(at) = false;
                     }
                 }
+                pg_sys::ExecStoreVirtualTuple(into);
             }
-            pg_sys::ExecStoreVirtualTuple(into);
             pg_sys::MemoryContextSwitchTo(before);
         }
     }
@@ -821,7 +833,9 @@ fn target_mut<'t>(targets: &'t mut HashMap<Box<[u8]>, Target>, key: &[u8]) -> &'
 unsafe fn clear(slot: *mut pg_sys::TupleTableSlot) {
     // SAFETY: a slot has room for its descriptor's columns.
     unsafe {
-        pg_sys::ExecClearTuple(slot);
+        if u32::from((*slot).tts_flags) & pg_sys::TTS_FLAG_EMPTY == 0 {
+            pg_sys::ExecClearTuple(slot);
+        }
         let natts = (*(*slot).tts_tupleDescriptor).natts as usize;
         core::ptr::write_bytes((*slot).tts_values, 0, natts);
         core::ptr::write_bytes((*slot).tts_isnull, 1, natts);

@@ -44,7 +44,7 @@ pub(super) unsafe fn insert(open: &Open, pending: &mut Pending) {
             refreshed::options(open.rel),
             core::ptr::null_mut(),
         );
-        inserted(open, slot, pending);
+        inserted(open, &[slot], pending);
     }
 }
 
@@ -69,21 +69,33 @@ pub(super) unsafe fn insert_batch(
             refreshed::options(open.rel),
             no_state,
         );
-        for slot in slots {
-            inserted(open, *slot, pending);
-        }
+        inserted(open, slots, pending);
     }
 }
 
 /// # Safety
-/// The slot's row has just been stored.
-unsafe fn inserted(open: &Open, slot: *mut pg_sys::TupleTableSlot, pending: &mut Pending) {
+/// The slots' rows, one at least, have just been stored.
+unsafe fn inserted(open: &Open, slots: &[*mut pg_sys::TupleTableSlot], pending: &mut Pending) {
     // SAFETY: the caller's promise.
     unsafe {
-        keyless_scan::written(open.rel, slot);
-        let recheck = index_entries(open, slot, None);
-        pending.inserted(open, slot, recheck);
+        if keyless_scan::is_known(open.rel) {
+            slots.iter().for_each(|slot| keyless_scan::written(open.rel, *slot));
+        }
+        let wanted = new_row(open, slots[0]);
+        for slot in slots {
+            wanted.move_to((**slot).tts_tid);
+            pending.inserted(open, *slot, index_entries(open, *slot, None));
+        }
     }
+}
+
+/// Unique indexes wait within the server.
+///
+/// # Safety
+/// The slot's row has just been stored.
+unsafe fn new_row(open: &Open, slot: *mut pg_sys::TupleTableSlot) -> Wanted {
+    // SAFETY: the caller's promise.
+    unsafe { Wanted::row(open.rel, (*slot).tts_tid, pg_sys::GetCurrentTransactionId()) }
 }
 
 /// Replaces the row in `open.local` by that in `open.remote`; false when it must be found again.
@@ -171,8 +183,6 @@ unsafe fn index_entries(
         if (*open.relinfo).ri_NumIndices == 0 {
             return core::ptr::null_mut();
         }
-        // Unique indexes wait within the server.
-        let _wanted = Wanted::row(open.rel, (*slot).tts_tid, pg_sys::GetCurrentTransactionId());
         compat::insert_index_entries(open.relinfo, slot, open.estate, update, open.tolerant)
     }
 }
@@ -195,6 +205,7 @@ unsafe fn try_update(
         let attempt = attempt(result);
         if matches!(attempt, Attempt::Done) {
             keyless_scan::written(rel, slot);
+            let _wanted = new_row(open, slot);
             let recheck = index_entries(open, slot, Some(indexes));
             pending.updated(open, slot, recheck);
         }

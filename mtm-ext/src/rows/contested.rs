@@ -6,6 +6,7 @@ use super::{error, types};
 use crate::pg::proc::{self, ProcNo};
 use crate::pg::shmem::{self, Contested};
 use crate::pg::{lockwait, sqlrun};
+use core::sync::atomic::AtomicU64;
 use core::sync::atomic::Ordering::Relaxed;
 use mtm_core::Gid;
 use pgrx::pg_sys;
@@ -17,7 +18,7 @@ pub const LOST: &str = "could not serialize access due to a concurrent transacti
 const MAX_KEY: usize = 200;
 
 /// While this exists, others know which row this process may be waiting for.
-pub(super) struct Wanted(());
+pub(super) struct Wanted(Option<&'static [AtomicU64; 2]>);
 
 impl Wanted {
     /// The row at this place, which that transaction has written.
@@ -36,13 +37,21 @@ impl Wanted {
                 pg_sys::CheckRelationLockedByMe(table, pg_sys::AccessExclusiveLock as i32, false),
             )
         };
-        let block = u64::from(tid.ip_blkid.bi_hi) << 16 | u64::from(tid.ip_blkid.bi_lo);
         // Who has a table for himself meets nobody in it, and may have given it files and columns that others lack.
-        if let Some([of, row]) = shmem::wanted_row(proc::my_procno()).filter(|_| !is_alone) {
-            row.store(block << 16 | u64::from(tid.ip_posid), Relaxed);
+        let wanted = Self(shmem::wanted_row(proc::my_procno()).filter(|_| !is_alone));
+        wanted.move_to(tid);
+        if let Some([of, _]) = wanted.0 {
             of.store(u64::from(writer.into_inner()) << 32 | u64::from(number.to_u32()), Relaxed);
         }
-        Self(())
+        wanted
+    }
+
+    /// Another row of the same table and writer.
+    pub(super) fn move_to(&self, tid: pg_sys::ItemPointerData) {
+        let block = u64::from(tid.ip_blkid.bi_hi) << 16 | u64::from(tid.ip_blkid.bi_lo);
+        if let Some([_, row]) = self.0 {
+            row.store(block << 16 | u64::from(tid.ip_posid), Relaxed);
+        }
     }
 }
 
@@ -65,7 +74,7 @@ pub(super) unsafe fn writer(slot: *mut pg_sys::TupleTableSlot) -> pg_sys::Transa
 
 impl Drop for Wanted {
     fn drop(&mut self) {
-        if let Some([of, _]) = shmem::wanted_row(proc::my_procno()) {
+        if let Some([of, _]) = self.0 {
             of.store(0, Relaxed);
         }
     }

@@ -237,7 +237,10 @@ impl RowEncoder {
             let before = pg_sys::MemoryContextSwitchTo(self.scratch);
             let encoded = unless_unwritable(|| self.encode_in_scratch(relation, home, change, out));
             pg_sys::MemoryContextSwitchTo(before);
-            pg_sys::MemoryContextReset(self.scratch);
+            // Most rows need no memory, and a call of the server costs as much as a column.
+            if !(*self.scratch).isReset || !(*self.scratch).firstchild.is_null() {
+                pg_sys::MemoryContextReset(self.scratch);
+            }
             encoded
         }
     }
@@ -516,7 +519,10 @@ unsafe fn put_value(
             How::Fixed(4) => to.binary(&(datum.value() as u32).to_be_bytes()),
             How::Fixed(_) => to.binary(&(datum.value() as u64).to_be_bytes()),
             how @ (How::Bytes | How::Tree { .. }) => {
-                let plain = pg_sys::pg_detoast_datum_packed(datum.cast_mut_ptr());
+                let mut plain = datum.cast_mut_ptr();
+                if super::types::is_toasted(plain) {
+                    plain = pg_sys::pg_detoast_datum_packed(plain);
+                }
                 let bytes = varlena::varlena_to_byte_slice(plain);
                 // An old row is only compared, and its owner may want to get rid of it.
                 if let (How::Tree { table, of }, true) = (how, is_stored) {

@@ -52,19 +52,12 @@ unsafe fn number(kind: Oid, value: Datum) -> Option<u64> {
             pg_sys::UUIDOID => Some(of_bytes(&*value.cast_mut_ptr::<[u8; 16]>())),
             pg_sys::TEXTOID | pg_sys::VARCHAROID => {
                 let text = value.cast_mut_ptr::<pg_sys::varlena>();
-                let is_plain = !pgrx::varlena::varatt_is_1b_e(text) && !is_compressed(text);
-                is_plain.then(|| of_bytes(pgrx::varlena::varlena_to_byte_slice(text)))
+                (!types::is_toasted(text))
+                    .then(|| of_bytes(pgrx::varlena::varlena_to_byte_slice(text)))
             }
             _ => None,
         }
     }
-}
-
-/// # Safety
-/// A value of variable length that is not out of line.
-unsafe fn is_compressed(value: *const pg_sys::varlena) -> bool {
-    // SAFETY: the caller's promise.
-    unsafe { !pgrx::varlena::varatt_is_1b(value) && !pgrx::varlena::varatt_is_4b_u(value) }
 }
 
 /// What a transaction that is applied has changed so far.
@@ -73,6 +66,8 @@ pub(super) struct Changed {
     reach: Reach,
     /// Tables of which each change is noted here.
     tables: Vec<Oid>,
+    /// How many rows were stored in batches.
+    batched: usize,
 }
 
 impl Changed {
@@ -102,6 +97,28 @@ impl Changed {
         self.reach = self.reach.with(Reach::of_key(relid.to_u32(), key));
         if !self.tables.contains(&relid) {
             self.tables.push(relid);
+        }
+    }
+
+    /// These rows have come.
+    ///
+    /// # Safety
+    /// As [`Self::row`], for each.
+    pub(super) unsafe fn batch(
+        &mut self,
+        table: pg_sys::Relation,
+        column: Option<i16>,
+        slots: &[*mut pg_sys::TupleTableSlot],
+    ) {
+        /// So many different keys leave no bit of a [`Reach`] unset.
+        const MOST: usize = 10_000;
+        self.batched += slots.len();
+        // SAFETY: the caller's promise.
+        unsafe {
+            if self.batched > MOST {
+                return self.table((*table).rd_id);
+            }
+            slots.iter().for_each(|slot| self.row(table, column, *slot));
         }
     }
 

@@ -425,3 +425,13 @@ pub unsafe fn schema_name(oid: Oid) -> Vec<u8> {
         if name.is_null() { Vec::new() } else { CStr::from_ptr(name).to_bytes().to_vec() }
     }
 }
+
+/// Whether it is compressed or out of line.
+///
+/// # Safety
+/// A value of variable length.
+pub(super) unsafe fn is_toasted(value: *const pg_sys::varlena) -> bool {
+    use pgrx::varlena::{varatt_is_1b, varatt_is_1b_e, varatt_is_4b_u};
+    // SAFETY: the caller's promise.
+    unsafe { varatt_is_1b_e(value) || !varatt_is_1b(value) && !varatt_is_4b_u(value) }
+}

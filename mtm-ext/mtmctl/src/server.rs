@@ -264,7 +264,10 @@ impl Server {
     /// Copies a running server. Returns where its log ended then.
     pub(crate) fn copy_from(&self, node: &Node) -> Result<String> {
         let mut command = Command::new(self.programs.join("pg_basebackup"));
-        command.args(["-c", "fast", "-v", "-P", "-w", "-l", LABEL, "-D"]).arg(&self.data);
+        // After a failure the caller clears, in an order that may be interrupted.
+        command
+            .args(["--no-clean", "-c", "fast", "-v", "-P", "-w", "-l", LABEL, "-D"])
+            .arg(&self.data);
         node.connect(&mut command);
         let mut copying = command
             .env("LC_ALL", "C")

@@ -15,10 +15,13 @@ const LOOK: Duration = Duration::from_secs(1);
 
 /// Runs the server.
 pub(crate) fn run(place: &Place, volume: &Volume, programs: &Programs, ends: &Ends) -> Result<()> {
-    volume.unmark()?;
+    let mut has_notes = Notes::read(&place.data)?.is_some();
+    // Beside notes only the mark tells a restored database from a copy.
+    if !has_notes {
+        volume.unmark()?;
+    }
     let mut server = Server::start(programs, &place.data, &[])?;
     let mut web = Web::start(place, programs)?;
-    let mut has_notes = Notes::read(&place.data)?.is_some();
     while !ends.within(LOOK) {
         server.refuse_end()?;
         if web.has_ended() {
@@ -26,7 +29,7 @@ pub(crate) fn run(place: &Place, volume: &Volume, programs: &Programs, ends: &En
         }
         bury_orphans(&server, &web);
         if has_notes {
-            has_notes = forget_joining(place, programs).is_err();
+            has_notes = forget_joining(place, programs).and_then(|()| volume.unmark()).is_err();
         }
     }
     println!("Leading clients away");

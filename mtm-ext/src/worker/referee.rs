@@ -181,6 +181,7 @@ impl Referee {
         let text = text.map(|text| text.to_string_lossy().trim().to_owned()).unwrap_or_default();
         if self.conninfo != text {
             self.conninfo = text;
+            self.is_copy = false;
             self.state = State::Down { until: Instant(0) };
             self.cleaned = (GenNum(0), Instant(0));
             health::note_referee("");
@@ -199,7 +200,9 @@ impl Referee {
         let down = State::Down { until: now.plus_us(RETRY_US) };
         self.state = match core::mem::replace(&mut self.state, down) {
             State::Down { until } if until > now => State::Down { until },
-            State::Down { .. } if is_admitted() => State::Opening(self.open()?),
+            State::Down { .. } | State::Verifying(_) if is_admitted() => {
+                State::Opening(self.open()?)
+            }
             State::Down { .. } => self.verify(ask_own_address())?,
             State::Verifying(opening) => self.verify(Some(opening))?,
             State::Opening(opening) => match opening.poll()? {
@@ -243,7 +246,8 @@ impl Referee {
             _ => {}
         }
         if self.is_copy {
-            let why = "it is not asked, since another server has answered at this node's address";
+            let why = "it is not asked, since another server has answered at this node's address; if this is no copy, \
+                       correct that and restart it";
             return Err(ConnError::Connection(why.to_owned()));
         }
         self.open().map(State::Opening)

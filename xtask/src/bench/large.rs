@@ -2,11 +2,11 @@
 
 use super::{Options, System, start};
 use crate::cluster::Cluster;
+use crate::stop_flag::StopFlag;
 use crate::table::Table;
 use crate::wait::step;
 use anyhow::Result;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// The other writers rest between their updates: they are to show waits, not to fill the machine.
@@ -81,17 +81,16 @@ fn insert(system: System, cluster: &Cluster) -> Result<Seen> {
     let session = cluster.session(1)?.patience(LIMIT);
     session.run("DROP TABLE IF EXISTS large; CREATE TABLE large(id int PRIMARY KEY, v text)")?;
     let writers = if system == System::Multimaster { vec![1, 2] } else { vec![1] };
-    let over = &AtomicBool::new(false);
+    let over = &StopFlag::default();
     std::thread::scope(|scope| {
         let others: Vec<_> = writers
             .into_iter()
             .map(|node| scope.spawn(move || update(cluster, node, over)))
             .collect();
         let begun = Instant::now();
-        let inserted = session
-            .run("INSERT INTO large SELECT g, 'row ' || g FROM generate_series(1, 1000000) g");
+        let sql = "INSERT INTO large SELECT g, 'row ' || g FROM generate_series(1, 1000000) g";
+        let inserted = over.set_after(|| session.run(sql));
         let took = begun.elapsed();
-        over.store(true, Ordering::SeqCst);
         let joined = others.into_iter().map(|one| one.join().expect("a writer does not panic"));
         let waits = joined.collect::<Result<_>>()?;
         inserted?;
@@ -100,11 +99,11 @@ fn insert(system: System, cluster: &Cluster) -> Result<Seen> {
 }
 
 /// Updates one row after the other until it is over; the longest time that one took.
-fn update(cluster: &Cluster, node: usize, over: &AtomicBool) -> Result<Duration> {
+fn update(cluster: &Cluster, node: usize, over: &StopFlag) -> Result<Duration> {
     let session = cluster.session(node)?.patience(LIMIT);
     let mut longest = Duration::ZERO;
     for row in 1.. {
-        if over.load(Ordering::SeqCst) {
+        if over.is_set() {
             break;
         }
         let begun = Instant::now();

@@ -14,6 +14,7 @@ mod standstill;
 use crate::artefacts::Profile;
 use crate::cluster::Cluster;
 use crate::host::default_directory;
+use crate::stop_flag::StopFlag;
 use crate::suite::Tally;
 use crate::table::Table;
 use crate::wait::step;
@@ -22,7 +23,6 @@ use differences::{Differences, Kind};
 use regress::Selection;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// So many changed lines are allowed; `CONTRIBUTING.md` explains them.
@@ -150,11 +150,10 @@ fn watched<T>(
     what: &str,
     work: impl FnOnce() -> Result<T>,
 ) -> Result<(T, Vec<String>)> {
-    let done = AtomicBool::new(false);
+    let done = StopFlag::default();
     std::thread::scope(|scope| {
         let watcher = scope.spawn(|| standstill::watch(cluster, &done));
-        let result = step(what, work);
-        done.store(true, Ordering::Relaxed);
+        let result = done.set_after(|| step(what, work));
         let found = watcher.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         Ok((result?, found))
     })

@@ -4,10 +4,10 @@
 use super::servers::visit;
 use crate::cluster::{Cluster, Kind};
 use crate::server::Server;
+use crate::stop_flag::StopFlag;
 use crate::suite::arena::flat;
 use anyhow::Result;
 use std::fmt::Write;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// A test waits for its own other half for a moment; nothing waits that long.
@@ -39,9 +39,9 @@ const WAITING: &str = "
            AND application_name !~ '^mtm'";
 
 /// Looks until `done`; what stood still, each with who waited for whom.
-pub(super) fn watch(cluster: &Cluster, done: &AtomicBool) -> Vec<String> {
+pub(super) fn watch(cluster: &Cluster, done: &StopFlag) -> Vec<String> {
     let mut found = Vec::new();
-    while !done.load(Ordering::Relaxed) {
+    while !done.is_set() {
         // A server that has just crashed cannot be asked; it comes back.
         if let Ok(Some(standstill)) = end_one(cluster) {
             eprintln!(

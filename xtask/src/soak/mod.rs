@@ -11,13 +11,13 @@ mod worker;
 use crate::artefacts::Profile;
 use crate::cluster::{Cluster, Kind, Order};
 use crate::host::default_directory;
+use crate::stop_flag::StopFlag;
 use crate::suite::arena::Arena;
 use crate::suite::compare;
 use crate::table::Table;
 use crate::wait::{step, until};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use worker::{Report, Tally};
 
@@ -117,7 +117,7 @@ fn nothing_spilled(arena: &Arena) -> Result<()> {
 /// Runs all clients and watches the processes meanwhile.
 fn load(arena: &Arena, options: &Options) -> Result<(Tally, memory::Watch)> {
     let length = Duration::from_secs_f64(options.minutes * 60.0);
-    let stop = AtomicBool::new(false);
+    let stop = StopFlag::default();
     let mut watch = memory::Watch::new(arena, length);
     let mut tally = Tally::default();
     std::thread::scope(|scope| -> Result<()> {
@@ -132,12 +132,13 @@ fn load(arena: &Arena, options: &Options) -> Result<(Tally, memory::Watch)> {
         let (seed, stop_flag) = (options.seed, &stop);
         clients.push(scope.spawn(move || worker::schema_changes(arena, seed, stop_flag)));
         let start = Instant::now();
-        while start.elapsed() < length && clients.iter().all(|client| !client.is_finished()) {
-            watch.look();
-            std::thread::sleep(Duration::from_millis(500));
-        }
-        watch.finish();
-        stop.store(true, Ordering::SeqCst);
+        stop.set_after(|| {
+            while start.elapsed() < length && clients.iter().all(|client| !client.is_finished()) {
+                watch.look();
+                std::thread::sleep(Duration::from_millis(500));
+            }
+            watch.finish();
+        });
         for client in clients {
             match client.join() {
                 Ok(report) => tally.add(report?),

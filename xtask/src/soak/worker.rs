@@ -2,10 +2,10 @@
 
 use super::actions::{Action, Client, MIXED, SCHEMA};
 use crate::session::{Session, SqlError};
+use crate::stop_flag::StopFlag;
 use crate::suite::arena::{Arena, is_retryable};
 use anyhow::Result;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// How often an action is tried.
@@ -124,13 +124,13 @@ fn without_numbers(error: &SqlError) -> String {
 ///
 /// # Errors
 /// When the node does not let the client in.
-pub(super) fn mixed(arena: &Arena, node: usize, seed: u64, stop: &AtomicBool) -> Result<Tally> {
+pub(super) fn mixed(arena: &Arena, node: usize, seed: u64, stop: &StopFlag) -> Result<Tally> {
     let session = arena.on(node)?.patience(PATIENCE);
     session.run("SET client_min_messages = error")?;
     let mut client = Client::new(node, seed);
     let mut tally = Tally::default();
     let all: u64 = MIXED.iter().map(|(share, ..)| share).sum();
-    while !stop.load(Ordering::SeqCst) {
+    while !stop.is_set() {
         let mut lot = client.draw(all);
         for (share, name, action) in MIXED {
             if lot < *share {
@@ -147,7 +147,7 @@ pub(super) fn mixed(arena: &Arena, node: usize, seed: u64, stop: &AtomicBool) ->
 ///
 /// # Errors
 /// When a node does not let the client in.
-pub(super) fn schema_changes(arena: &Arena, seed: u64, stop: &AtomicBool) -> Result<Tally> {
+pub(super) fn schema_changes(arena: &Arena, seed: u64, stop: &StopFlag) -> Result<Tally> {
     let mut sessions = Vec::new();
     for node in arena.ids() {
         let session = arena.on(node)?.patience(PATIENCE);
@@ -157,7 +157,7 @@ pub(super) fn schema_changes(arena: &Arena, seed: u64, stop: &AtomicBool) -> Res
     let mut client = Client::new(0, seed);
     let mut tally = Tally::default();
     for (name, action) in SCHEMA.iter().cycle() {
-        if stop.load(Ordering::SeqCst) {
+        if stop.is_set() {
             break;
         }
         let at = client.draw(sessions.len() as u64) as usize;
@@ -168,9 +168,9 @@ pub(super) fn schema_changes(arena: &Arena, seed: u64, stop: &AtomicBool) -> Res
 }
 
 /// The pace of schema changes, not a wait for anything.
-fn pause(length: Duration, stop: &AtomicBool) {
+fn pause(length: Duration, stop: &StopFlag) {
     let start = Instant::now();
-    while start.elapsed() < length && !stop.load(Ordering::SeqCst) {
+    while start.elapsed() < length && !stop.is_set() {
         std::thread::sleep(Duration::from_millis(50));
     }
 }

@@ -8,9 +8,9 @@ use crate::artefacts::extensions;
 use crate::cluster::Kind;
 use crate::server::DATABASE;
 use crate::session::{Rows, SqlError};
+use crate::stop_flag::StopFlag;
 use crate::wait::until;
 use anyhow::{Result, ensure};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 checks!("chosen":
@@ -50,17 +50,13 @@ fn all_names(prefix: &str) -> String {
 fn during(a: &Arena, held: &str, sql: &str) -> Result<Rows> {
     let holder = a.by_votes(2)?;
     holder.run(&format!("BEGIN; {held}"))?;
-    let done = AtomicBool::new(false);
+    let done = StopFlag::default();
     let (outcome, waited) = Arena::both(
-        || {
-            let outcome = a.run(1, sql);
-            done.store(true, Ordering::Release);
-            outcome
-        },
+        || done.set_after(|| a.run(1, sql)),
         || {
             let waits = "SELECT count(*) FROM pg_locks WHERE NOT granted";
             until("somebody waits for the open transaction", Duration::from_secs(30), || {
-                let over = done.load(Ordering::Acquire) || a.ask(2, waits)? != "0";
+                let over = done.is_set() || a.ask(2, waits)? != "0";
                 Ok(over.then_some(()))
             })
             .and_then(|()| Ok(holder.run("ROLLBACK")?))

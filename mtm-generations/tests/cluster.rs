@@ -19,8 +19,12 @@ struct Cluster {
     loss_percent: u64,
     /// How long a recovery takes.
     recovery_us: u64,
-    /// The recovery that each node has begun last, and when it ends.
-    recovering: [Option<(GenNum, Instant)>; NODES as usize],
+    /// How long a donor takes at most.
+    flush_us: u64,
+    /// What each node has begun last to come online, and when that ends.
+    filling: Vec<Option<(Input, Instant)>>,
+    /// Who takes a lost node for connected, and until when.
+    unnoticed: Vec<(NodeId, NodeId, Instant)>,
     /// Who had to recover, and so has refused its clients.
     recovered: NodeSet,
 }
@@ -31,12 +35,15 @@ fn node(i: usize) -> NodeId {
 
 impl Cluster {
     fn new(seed: u64, loss_percent: u64) -> Self {
+        Self::of(NODES, seed, loss_percent)
+    }
+
+    fn of(count: u8, seed: u64, loss_percent: u64) -> Self {
+        let all = NodeSet::first(count);
         // Votes are waited for less long than a heartbeat, or longer, as on servers.
         let vote_wait_us = if seed.is_multiple_of(2) { 500_000 } else { 100_000 };
         let timing = Timing { vote_wait_us, ..Timing::default() };
-        let disks: Vec<_> = (0..NODES as usize)
-            .map(|i| Record::initial(node(i), 7, NodeSet::first(NODES)))
-            .collect();
+        let disks: Vec<_> = all.iter().map(|node| Record::initial(node, 7, all)).collect();
         let nodes = disks
             .iter()
             .enumerate()
@@ -47,13 +54,15 @@ impl Cluster {
             timing,
             nodes,
             disks,
-            up: NodeSet::first(NODES),
+            up: all,
             wire: Vec::new(),
             elected: BTreeMap::new(),
             rng: seed | 1,
             loss_percent,
             recovery_us: 0,
-            recovering: [None; NODES as usize],
+            flush_us: 0,
+            filling: vec![None; count.into()],
+            unnoticed: Vec::new(),
             recovered: NodeSet::EMPTY,
         }
     }
@@ -88,7 +97,13 @@ impl Cluster {
                         }
                     }
                     Effect::SwitchWanted(_) => inputs.insert(0, Input::Switch),
-                    Effect::WriteParallelSafe(n) => inputs.push(Input::ParallelSafe(n)),
+                    Effect::WriteParallelSafe(n) if self.flush_us == 0 => {
+                        inputs.push(Input::ParallelSafe(n));
+                    }
+                    Effect::WriteParallelSafe(n) => {
+                        let takes = self.draw(self.flush_us);
+                        self.filling[i] = Some((Input::ParallelSafe(n), self.now.plus_us(takes)));
+                    }
                     Effect::StartRecovery { num, .. } if self.recovery_us == 0 => {
                         inputs.push(Input::Recovered(num));
                     }
@@ -118,24 +133,24 @@ impl Cluster {
 
     /// It begins anew, whatever an earlier one has done.
     fn recover(&mut self, i: usize, num: GenNum) {
-        self.recovering[i] = Some((num, self.now.plus_us(self.recovery_us)));
-        self.end_recovery(i);
+        self.filling[i] = Some((Input::Recovered(num), self.now.plus_us(self.recovery_us)));
+        self.end_filling(i);
     }
 
-    fn end_recovery(&mut self, i: usize) {
+    fn end_filling(&mut self, i: usize) {
         let now = self.now;
-        if let Some((num, _)) = self.recovering[i].take_if(|(_, end)| *end <= now) {
-            self.step(i, Input::Recovered(num));
+        if let Some((done, _)) = self.filling[i].take_if(|(_, end)| *end <= now) {
+            self.step(i, done);
         }
     }
 
     fn run(&mut self, ms: u64) {
         for _ in 0..ms / 10 {
             self.now = self.now.plus_us(10_000);
-            for i in 0..NODES as usize {
+            for i in 0..self.nodes.len() {
                 if self.up.contains(node(i)) {
-                    self.step(i, Input::Connected(self.up));
-                    self.end_recovery(i);
+                    self.step(i, Input::Connected(self.heard_by(node(i))));
+                    self.end_filling(i);
                     // A node that was left out while it ran catches up too: here, at once.
                     self.step(i, Input::CaughtUp(true));
                 }
@@ -155,6 +170,34 @@ impl Cluster {
 
     fn kill(&mut self, i: usize) {
         self.up.remove(node(i));
+    }
+
+    fn heard_by(&self, node: NodeId) -> NodeSet {
+        let unnoticed =
+            self.unnoticed.iter().filter(|(by, _, until)| *by == node && self.now < *until);
+        self.up.union(unnoticed.map(|(_, lost, _)| *lost).collect())
+    }
+
+    /// Kills any node. The others notice one by one, after this silence.
+    fn lose_any(&mut self, silence_us: u64) -> NodeId {
+        let at = self.draw(self.up.iter().count() as u64) as usize;
+        let lost = self.up.iter().nth(at).unwrap();
+        self.up.remove(lost);
+        for by in self.up {
+            let late = self.draw(200_000);
+            self.unnoticed.push((by, lost, self.now.plus_us(silence_us + late)));
+        }
+        lost
+    }
+
+    /// Runs until the nodes that are up, and no others, work together; tells how many ms that took.
+    fn settle(&mut self) -> u64 {
+        let has_settled = |_: &u64| {
+            self.run(10);
+            let members = |n: NodeId| self.nodes[n.index()].current().generation.members;
+            self.all_online() && self.up.iter().all(|n| members(n) == self.up)
+        };
+        (10..20_000).step_by(10).find(has_settled).unwrap_or_else(|| panic!("{}", self.describe()))
     }
 
     fn restart(&mut self, i: usize) {
@@ -181,7 +224,7 @@ impl Cluster {
     }
 
     fn all_online(&self) -> bool {
-        let num = self.nodes[0].current().generation.num;
+        let num = self.nodes[self.up.lowest().unwrap().index()].current().generation.num;
         self.up.iter().all(|n| {
             let m = &self.nodes[n.index()];
             m.status_in_generation() == StatusInGeneration::Online
@@ -298,4 +341,44 @@ fn no_member_recovers_because_a_node_returns() {
         cluster.recovered != NodeSet::only(node(away))
     };
     assert_eq!((1..=500).filter(has_recovery).collect::<Vec<_>>(), []);
+}
+
+/// Five nodes at work, with the durations of servers.
+fn five(seed: u64) -> Cluster {
+    let mut cluster = Cluster { flush_us: 100_000, ..Cluster::of(5, 2 * seed * 7919, 0) };
+    let ms = 500 + cluster.draw(200);
+    cluster.run(ms);
+    cluster
+}
+
+#[test]
+fn nobody_recovers_because_two_of_five_are_lost() {
+    let has_recovery = |seed: &u64| {
+        let mut cluster = five(*seed);
+        for _ in 0..2 {
+            let (silence_us, ms) = (cluster.draw(2) * 2_000_000, cluster.draw(500));
+            cluster.lose_any(silence_us);
+            cluster.run(ms);
+        }
+        cluster.settle();
+        !cluster.recovered.intersection(cluster.up).is_empty()
+    };
+    assert_eq!((1..=1_000).filter(has_recovery).collect::<Vec<_>>(), []);
+}
+
+#[test]
+fn no_member_recovers_because_one_node_returns_as_another_is_lost() {
+    let has_recovery = |seed: &u64| {
+        let mut cluster = five(*seed);
+        let away = cluster.lose_any(0);
+        cluster.settle();
+        cluster.run(500);
+        cluster.restart(away.index());
+        let ms = cluster.draw(700);
+        cluster.run(ms);
+        cluster.lose_any(0);
+        cluster.settle();
+        !cluster.recovered.intersection(cluster.up).without(away).is_empty()
+    };
+    assert_eq!((1..=1_000).filter(has_recovery).collect::<Vec<_>>(), []);
 }

@@ -1,7 +1,7 @@
 //! Proposing a generation: when, with whom, and counting votes (TLA+ `Propose`, `Count`).
 
-use super::{Bug, Effect, Membership, Misuse};
-use crate::generation::{Configuration, Generation, elect};
+use super::{Bug, Effect, Membership, Misuse, Timing};
+use crate::generation::{Configuration, Elected, Generation, elect};
 use crate::message::Message;
 use mtm_core::{GenNum, Instant, MAX_NODES, NodeId, NodeSet, Outbox, Token};
 
@@ -12,6 +12,8 @@ const GRANT_WAITS: u64 = 10;
 const MOST_DOUBLINGS: u32 = 10;
 /// So many campaigns in a row are given up for members that have refused them.
 const MOST_GIVEN_UP: u8 = 2;
+/// A campaign that is put off does not keep the driver busy.
+const LEAST_DELAY_US: u64 = 1_000;
 
 /// A proposal under way. It lives in memory only: after a restart its number is used up, so
 /// donors are never chosen twice for one number.
@@ -127,6 +129,9 @@ impl Membership {
         } else if self.not_all_online_since.is_none() {
             self.not_all_online_since = Some(now);
         }
+        if self.campaign.as_ref().is_some_and(|campaign| self.has_lost_a_member(campaign)) {
+            self.campaign = None;
+        }
         if let Some(campaign) = &self.campaign {
             if now >= campaign.deadline {
                 self.count_votes(now, true, out);
@@ -139,9 +144,48 @@ impl Membership {
         };
         match self.campaign_at {
             None => self.campaign_at = Some(self.turn(now, members)),
-            Some(at) if now >= at => self.start_campaign(now, members, out),
-            Some(_) => {}
+            Some(at) if now < at => {}
+            Some(_) if self.awaits_result(now) || self.awaits_donors(now) => {
+                self.campaign_at = Some(self.turn(now, members).plus_us(LEAST_DELAY_US));
+            }
+            Some(_) => self.start_campaign(now, members, out),
         }
+    }
+
+    /// Nothing could be committed in its generation, and the lost member's vote would be waited for in vain.
+    fn has_lost_a_member(&self, campaign: &Campaign) -> bool {
+        self.timing.patience_us > 0
+            && !campaign.needs_grant
+            && !campaign.generation.members.is_subset(self.clique())
+    }
+
+    /// Whether the candidate that has this node's vote may still announce its generation.
+    fn awaits_result(&self, now: Instant) -> bool {
+        let Timing { vote_wait_us, heartbeat_us, patience_us, .. } = self.timing;
+        let is_there = |candidate| self.hears().without(self.node()).contains(candidate);
+        self.record.last_vote > self.record.current.generation.num
+            && self.record.voted_for.is_some_and(is_there)
+            && self.voted_at.is_some_and(|at| {
+                now.since(at) < patience_us.min(vote_wait_us.saturating_add(heartbeat_us))
+            })
+    }
+
+    /// A donor that votes just before it is ONLINE can never be, and has to recover from those who were quicker
+    /// (specs/adr/0110).
+    fn awaits_donors(&self, now: Instant) -> bool {
+        let Elected { generation, donors } = self.record.current;
+        let last_vote = |donor: NodeId| {
+            if donor == self.node() {
+                self.record.last_vote
+            } else {
+                self.peers[donor.index()].last_vote
+            }
+        };
+        let late = donors.intersection(self.clique()).difference(self.members_online());
+        late.iter().any(|donor| last_vote(donor) <= generation.num)
+            && self
+                .not_all_online_since
+                .is_some_and(|since| now.since(since) < self.timing.patience_us)
     }
 
     /// Members of the proposal go first, lowest first; some jitter separates equals.

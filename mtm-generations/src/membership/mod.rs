@@ -33,7 +33,8 @@ pub struct Timing {
     /// A connected member that is not ONLINE for so long is left out of the next generation.
     pub recovery_limit_us: u64,
     /// A node that starts waits so long for members it has not met yet before it campaigns to
-    /// leave them out: when a whole cluster starts, some come late.
+    /// leave them out: when a whole cluster starts, some come late. At most so long it lets an
+    /// election take effect before it begins the next. With 0, each campaign runs to its end, too.
     pub patience_us: u64,
     /// How long a peer may rely on this node's answer to its sign of life; 0 if nobody reads
     /// by lease. Below the time after which a silent peer counts as lost, or the same.
@@ -241,6 +242,8 @@ pub struct Membership {
     peers: [Peer; MAX_NODES as usize],
     campaign: Option<Campaign>,
     campaign_at: Option<Instant>,
+    /// When this node last voted for another.
+    voted_at: Option<Instant>,
     /// Campaigns since the last switch that were won, and given up for a member's sake.
     given_up: u8,
     configure: Option<Configuration>,
@@ -292,6 +295,7 @@ impl Membership {
             peers: [silent; MAX_NODES as usize],
             campaign: None,
             campaign_at: None,
+            voted_at: None,
             given_up: 0,
             configure: None,
             settled: 0,

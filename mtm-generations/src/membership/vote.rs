@@ -31,6 +31,7 @@ impl Membership {
             }
             self.record.last_vote = generation.num;
             self.record.voted_for = Some(from);
+            self.voted_at = Some(now);
             // A campaign of ours for a lower number could only elect a generation in which this
             // node may never be ONLINE.
             let was_candidate = self.campaign.take().is_some();

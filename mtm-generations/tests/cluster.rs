@@ -382,3 +382,45 @@ fn no_member_recovers_because_one_node_returns_as_another_is_lost() {
     };
     assert_eq!((1..=1_000).filter(has_recovery).collect::<Vec<_>>(), []);
 }
+
+/// One member never came online, another one did and is lost, and for a long time there is no majority.
+#[test]
+fn a_lost_member_is_left_out_beside_a_late_one() {
+    let mut cluster = five(1);
+    cluster.kill(4);
+    cluster.settle();
+    cluster.recovery_us = Timing::default().recovery_limit_us;
+    cluster.restart(4);
+    cluster.run(5_000);
+    assert_eq!(cluster.nodes[0].current().generation.members, NodeSet::first(5));
+    cluster.up = NodeSet::first(2);
+    cluster.run(Timing::default().recovery_limit_us / 1_000);
+    cluster.up = NodeSet::first(3);
+    cluster.settle();
+}
+
+/// The other nodes never come back.
+#[test]
+fn any_majority_goes_on_whatever_came_before() {
+    for seed in 1..=1_000 {
+        let mut cluster = five(seed);
+        cluster.timing.recovery_limit_us = 1_000_000;
+        (0..5).for_each(|i| cluster.step(i, Input::Timing(cluster.timing)));
+        let mut changes = 0;
+        while changes < 8 || cluster.up.len() != 3 {
+            let i = cluster.draw(5) as usize;
+            if cluster.up.contains(node(i)) {
+                cluster.kill(i);
+            } else if cluster.draw(3) == 0 {
+                cluster.restart(i);
+            } else {
+                cluster.up.insert(node(i));
+            }
+            cluster.recovery_us = cluster.draw(2_000_000);
+            let ms = cluster.draw(1_000);
+            cluster.run(ms);
+            changes += 1;
+        }
+        cluster.settle();
+    }
+}

@@ -83,8 +83,9 @@ impl Membership {
         }
         let quorum = |set: NodeSet| configured.has_majority(set);
         let mut alive = current.members.intersection(clique).intersection(configured.nodes);
-        if late && quorum(self.members_online()) {
-            alive = self.members_online();
+        let working = alive.intersection(self.members_online());
+        if late && quorum(working) {
+            alive = working;
         }
         // Those who can work at once, if they are enough; otherwise everyone within reach: with 5
         // nodes "old members in the clique plus me" can stay a minority for ever.
@@ -104,7 +105,8 @@ impl Membership {
     /// it gets twice as long, so that any recovery comes to its end.
     fn recovery_limit_us(&self) -> u64 {
         let limit = self.timing.recovery_limit_us;
-        let needed = !self.configuration().has_majority(self.members_online());
+        let working = self.members_online().intersection(self.clique());
+        let needed = !self.configuration().has_majority(working);
         if needed { limit << self.repeated.min(MOST_DOUBLINGS) } else { limit }
     }
 

@@ -329,8 +329,17 @@ impl Server {
 pub(crate) fn is_copy(data: &Path) -> bool {
     let has = |name: &str| data.join(name).exists();
     let has_started = !has(BACKUP) && has(&format!("{CONFIG}.copied"));
-    let label = data.join(BACKUP).with_extension(if has_started { "old" } else { "" });
-    !has(CONTROL) || fs::read_to_string(label).is_ok_and(|text| text.contains(LABEL))
+    let has_label = |ending| {
+        fs::read_to_string(data.join(BACKUP).with_extension(ending))
+            .is_ok_and(|text| text.contains(LABEL))
+    };
+    if has(CONTROL) {
+        return has_label(if has_started { "old" } else { "" });
+    }
+    // Of an interrupted copy only the log comes before the label, and of an interrupted removal the label goes last.
+    has_label("")
+        || has_label("old")
+        || entries(data).all(|entry| entry.file_name() == "pg_wal" || entry.file_name() == BACKUP)
 }
 
 /// What can be read of a directory.
@@ -344,10 +353,11 @@ fn tablespaces(data: &Path) -> Vec<PathBuf> {
     links.filter(|link| link.is_symlink()).filter_map(|link| fs::canonicalize(link).ok()).collect()
 }
 
-/// Removes what is in a directory.
+/// Removes what is in a directory; at last what [`is_copy`] goes by.
 fn empty(directory: &Path) -> std::io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
+    let mut all = fs::read_dir(directory)?.collect::<std::io::Result<Vec<_>>>()?;
+    all.sort_by_key(|entry| entry.path().file_stem().is_some_and(|name| name == BACKUP));
+    for entry in all {
         if entry.file_type()?.is_dir() {
             fs::remove_dir_all(entry.path())?;
         } else {
@@ -359,8 +369,7 @@ fn empty(directory: &Path) -> std::io::Result<()> {
 
 /// Processes that copy into this data directory.
 fn copies(data: &Path) -> Vec<String> {
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let copies = processes.filter(|process| {
+    let copies = entries(Path::new("/proc")).filter(|process| {
         let command = fs::read(process.path().join("cmdline")).unwrap_or_default();
         let mut words = command.split(|byte| *byte == 0);
         words.next().is_some_and(|program| program.ends_with(b"pg_basebackup"))
@@ -453,6 +462,18 @@ mod tests {
         assert_eq!(before, [true, false, true]);
         assert_eq!(is_shared, [false, true]);
         assert_eq!(left, [0, 0, 1]);
+    }
+
+    #[test]
+    fn other_files_are_no_interrupted_copy() {
+        let data = std::env::temp_dir().join(format!("mtmctl-other-{}", std::process::id()));
+        fs::create_dir_all(&data).unwrap();
+        let found = ["pg_wal", "letters", BACKUP].map(|name| {
+            fs::write(data.join(name), LABEL).unwrap();
+            is_copy(&data)
+        });
+        fs::remove_dir_all(&data).unwrap();
+        assert_eq!(found, [true, false, true]);
     }
 
     #[test]

@@ -317,8 +317,9 @@ fn finish(from: &Member, programs: &Path, server: &Server, notes: &Notes) -> Res
     let members = "SELECT count(*) FROM mtm.nodes() WHERE is_self AND id = :'id'::int";
     if own.one(members, &[("id", node)])? == "0" {
         let step = Step::begin("joining the cluster");
-        let origin = "SELECT conninfo FROM mtm.nodes() WHERE id = :'id'::int";
-        let origin = from.node.clone().at(&from.node.one(origin, &[("id", copied)])?);
+        let origin = address_of(from, copied)?
+            .with_context(|| format!("the cluster has no node {copied} any more"))?;
+        let origin = from.node.clone().at(&origin);
         origin.ask("SELECT mtm.join_node(:'id'::int, :'end')", &[("id", node), ("end", end)])?;
         step.end();
     }

@@ -85,13 +85,7 @@ impl Volume {
 
     /// Where others reach the node that has this database, if it is one's.
     pub(crate) fn host(&self) -> Result<Option<String>> {
-        let file = self.data.join(CONFIG);
-        match fs::read_to_string(&file) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            text => Ok(host_in(
-                &text.with_context(|| format!("could not read \"{}\"", file.display()))?,
-            )),
-        }
+        Ok(host_in(&String::from_utf8_lossy(&read(&self.data.join(CONFIG))?)))
     }
 
     /// Notes how far the server is that nobody needs yet.

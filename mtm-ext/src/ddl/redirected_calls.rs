@@ -201,16 +201,18 @@ unsafe extern "C-unwind" fn counts_with_oid(node: *mut pg_sys::Node, none: *mut 
             }
             Some(NodeTag::T_RelabelType) => {
                 let cast = &*node.cast::<pg_sys::RelabelType>();
-                cast.resulttype == pg_sys::INT4OID
-                    && matches!(
-                        pg_sys::exprType(cast.arg.cast()),
-                        pg_sys::OIDOID | pg_sys::REGCLASSOID
-                    )
+                cast.resulttype == pg_sys::INT4OID && is_oid(cast.arg)
             }
             _ => false,
         };
         is_cast || expression_tree_walker(node, counts_with_oid, none)
     }
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn is_oid(expression: *mut pg_sys::Expr) -> bool {
+    // SAFETY: an analysed expression.
+    matches!(unsafe { pg_sys::exprType(expression.cast()) }, pg_sys::OIDOID | pg_sys::REGCLASSOID)
 }
 
 #[pgrx::pg_guard]

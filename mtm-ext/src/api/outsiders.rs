@@ -15,15 +15,16 @@ pub(super) fn refuse_other_database() {
     let header = shmem::header();
     let ours = header.database.load(Ordering::Relaxed);
     let has_cluster = header.me().is_some() || header.copied.load(Ordering::Acquire) != 0;
-    if has_cluster
-        && ours != xact::my_database()
-        && let Some(name) = catalog::database_name(ours.into())
-    {
+    if !has_cluster || ours == xact::my_database() {
+        return;
+    }
+    let name = catalog::database_name(ours.into());
+    if !name.is_empty() {
         report::error(
             PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
             "this is not the cluster's database",
             "",
-            &format!("Connect to database \"{name}\"."),
+            &format!("Connect to database \"{}\".", String::from_utf8_lossy(&name)),
         );
     }
 }

@@ -3,7 +3,7 @@
 
 use super::effects::Effect;
 use super::{acl, context, describe, emit, mark_replicable};
-use crate::pg::parse::{bytes, oids, quoted, tag};
+use crate::pg::parse::{oids, quoted, tag};
 use crate::pg::{catalog, shmem};
 use crate::transaction::{other_databases, writes_past_cluster};
 use core::sync::atomic::Ordering;
@@ -116,8 +116,7 @@ fn name(role: Oid) -> Vec<u8> {
 /// The replicated database, and how statements name it.
 fn database() -> (Oid, Vec<u8>) {
     let replicated = Oid::from(shmem::header().database.load(Ordering::Relaxed));
-    // SAFETY: a cache look-up; NULL or a copy.
-    let name = unsafe { bytes(pg_sys::get_database_name(replicated)) };
+    let name = catalog::database_name(replicated);
     (replicated, [b"DATABASE ", &quoted(&name)[..]].concat())
 }
 

@@ -10,7 +10,7 @@ use super::acl;
 use super::describe::{self, Identity, is_comparable};
 use super::local_objects::is_here_only;
 use super::local_statements::is_other_database;
-use crate::pg::catalog::{Object, PAGES};
+use crate::pg::catalog::{Object, PAGES, database_name};
 use crate::pg::parse::{bytes, c_text, elements, strings, tag};
 use crate::pg::{rights, shmem};
 use crate::rows::large_objects;
@@ -194,10 +194,7 @@ impl Subject {
 
     fn identity(&self) -> Option<Identity> {
         let (kind, name) = match self {
-            Self::Database => {
-                // SAFETY: a cache look-up; NULL or a copy.
-                (DATABASE, unsafe { bytes(pg_sys::get_database_name(replicated_database())) })
-            }
+            Self::Database => (DATABASE, database_name(replicated_database())),
             Self::Parameter(name) => (PARAMETER, name.clone()),
             Self::LargeObject(oid) => (LARGE_OBJECT, oid.to_string().into_bytes()),
             Self::Role(role) => (ROLE, describe::role(Oid::from(*role).into())),

@@ -3,7 +3,7 @@
 
 use super::grant;
 use crate::pg::parse::{bytes, elements, quoted, strings, tag};
-use crate::pg::shmem;
+use crate::pg::{catalog, shmem};
 use crate::rows::large_objects;
 use core::sync::atomic::Ordering;
 use pgrx::pg_sys::{self, NodeTag, ObjectType};
@@ -153,6 +153,5 @@ unsafe fn names_other_database(name: *const c_char) -> bool {
 /// Whether this is not the name of the replicated database.
 pub(super) fn is_other_database(name: &[u8]) -> bool {
     let replicated = shmem::header().database.load(Ordering::Relaxed);
-    // SAFETY: a catalog look-up; NULL or a copy.
-    name != unsafe { bytes(pg_sys::get_database_name(replicated.into())) }
+    name != catalog::database_name(replicated.into())
 }

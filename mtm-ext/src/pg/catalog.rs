@@ -384,9 +384,8 @@ pub fn temporary_schema() -> Oid {
     schema
 }
 
-/// `None` if it was dropped. Inside a transaction.
-pub fn database_name(database: Oid) -> Option<String> {
+/// Empty if it was dropped. Inside a transaction.
+pub fn database_name(database: Oid) -> Vec<u8> {
     // SAFETY: a cache look-up, which gives a copy or null.
-    let name = unsafe { parse::bytes(pg_sys::get_database_name(database)) };
-    (!name.is_empty()).then(|| String::from_utf8_lossy(&name).into_owned())
+    unsafe { parse::bytes(pg_sys::get_database_name(database)) }
 }

@@ -272,13 +272,16 @@ unsafe extern "C-unwind" fn lock_rows(
 ) -> bool {
     let taker = with_watched(plan, |watched| {
         watched.changing = core::ptr::null_mut();
-        (!watched.enough).then_some(watched.taker)
+        (watched.taker, watched.enough)
     });
-    let Some(taker) = taker.flatten() else {
-        // SAFETY: the plan has just given a row, so the server walks no list of checks.
-        unsafe { leave_insert_alone(plan) };
+    let Some((taker, enough)) = taker else { return true };
+    if enough {
+        if matches!(taker, Taker::Inserts(_)) {
+            // SAFETY: the plan has just given a row, so the server walks no list of checks.
+            unsafe { leave_insert_alone(plan) };
+        }
         return true;
-    };
+    }
     // SAFETY: a row of this plan, for whoever takes it.
     unsafe {
         pg_sys::slot_getallattrs(slot);
@@ -302,11 +305,8 @@ unsafe extern "C-unwind" fn lock_rows(
 /// # Safety
 /// Between two rows of the plan.
 unsafe fn leave_insert_alone(plan: *mut pg_sys::PlanState) {
-    let known = with_watched(plan, |watched| {
-        matches!(watched.taker, Taker::Inserts(_))
-            .then(|| (watched.next, core::mem::take(&mut watched.targets)))
-    });
-    let Some((next, targets)) = known.flatten() else { return };
+    let known = with_watched(plan, |watched| (watched.next, core::mem::take(&mut watched.targets)));
+    let Some((next, targets)) = known else { return };
     // SAFETY: the caller's promise; it gets its own function back, and its tables are open.
     unsafe {
         pg_sys::ExecSetExecProcNode(plan, Some(next));

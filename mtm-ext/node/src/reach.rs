@@ -71,6 +71,12 @@ impl Reach {
         }
     }
 
+    /// Whether it has so many keys that it tells no rows of a table apart.
+    #[must_use]
+    pub fn has_all_keys(&self) -> bool {
+        self.keys == [u64::MAX; KEY_WORDS]
+    }
+
     /// Whether there may be a row that is in both.
     #[must_use]
     pub fn meets(self, other: Self) -> bool {
@@ -85,6 +91,14 @@ impl Reach {
 #[cfg(test)]
 mod tests {
     use super::Reach;
+
+    #[test]
+    fn only_different_keys_fill_it() {
+        let of = |keys: u64| {
+            (0..100_000).map(|n| Reach::of_key(1, n % keys)).fold(Reach::NONE, Reach::with)
+        };
+        assert!(of(10_000).has_all_keys() && !of(10).has_all_keys());
+    }
 
     #[test]
     fn locks_keep_no_reader_waiting() {

@@ -66,8 +66,6 @@ pub(super) struct Changed {
     reach: Reach,
     /// Tables of which each change is noted here.
     tables: Vec<Oid>,
-    /// How many rows were stored in batches.
-    batched: usize,
 }
 
 impl Changed {
@@ -110,12 +108,9 @@ impl Changed {
         column: Option<i16>,
         slots: &[*mut pg_sys::TupleTableSlot],
     ) {
-        /// So many different keys leave no bit of a [`Reach`] unset.
-        const MOST: usize = 10_000;
-        self.batched += slots.len();
         // SAFETY: the caller's promise.
         unsafe {
-            if self.batched > MOST {
+            if self.reach.has_all_keys() {
                 return self.table((*table).rd_id);
             }
             slots.iter().for_each(|slot| self.row(table, column, *slot));

@@ -17,7 +17,20 @@ use mtm_core::NodeId;
 
 /// Why the referee is of no help just now; empty if it is, or there is none.
 pub fn about_referee() -> String {
-    shmem::health(|health| health.referee).as_str().to_owned()
+    different_referees()
+        .unwrap_or_else(|| shmem::health(|health| health.referee).as_str().to_owned())
+}
+
+/// What to say if each of the two nodes could get a grant.
+pub fn different_referees() -> Option<String> {
+    let header = shmem::header();
+    let peers = header.peers_set();
+    let peer = peers.lowest().filter(|_| peers.len() == 1)?;
+    let [ours, theirs] =
+        [&header.referee, &shmem::peer(peer).referee].map(|name| name.load(Ordering::Acquire));
+    (ours != theirs && ours != 0 && theirs != 0).then(|| {
+        format!("node {peer} has another referee; let multimaster.referee_connstring name the same database on both")
+    })
 }
 
 /// Notes why the referee is of no help; `true` if that is new.

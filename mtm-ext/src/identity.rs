@@ -150,8 +150,8 @@ pub fn is_own(server: &str) -> Option<bool> {
     look(|identity| identity.claim(identity.node).life == name_of(server))
 }
 
-/// A number for what [`SERVER`] says, never 0.
-fn name_of(server: &str) -> u64 {
+/// A number for what a server says of itself, never 0.
+pub fn name_of(server: &str) -> u64 {
     crate::config::checksum(server).max(1)
 }
 
@@ -179,6 +179,11 @@ pub fn admitted_by(peer: NodeId) {
 /// whatever connection, and nothing of it is taken: this may be no state to answer from.
 pub fn is_admitted_by(peer: NodeId) -> bool {
     shmem::peer(peer).admitted.load(Ordering::Acquire) != 0
+}
+
+/// Whether any peer has.
+pub fn is_admitted() -> bool {
+    shmem::header().peers_set().iter().any(is_admitted_by)
 }
 
 /// Waits a moment until `peer` has let this node connect; tells whether it has.
@@ -419,8 +424,7 @@ pub fn refused(by: NodeId, error: &ConnError) {
         health::set(Cause::PutBack, &why);
     }
     // One that was admitted is the one; its peer may not reach it just now.
-    let peers = shmem::header().peers_set();
-    if message.starts_with(NOT_THE_ONE) && !peers.iter().any(is_admitted_by) {
+    if message.starts_with(NOT_THE_ONE) && !is_admitted() {
         let now = proc::now();
         let since = REFUSED.get().unwrap_or(now);
         REFUSED.set(Some(since));

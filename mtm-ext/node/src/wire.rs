@@ -15,6 +15,7 @@
 //! | `Q` | to a transaction's origin: whose is it? (from protocol 3 on) | the gid |
 //! | `N` | the answer to that | the gid, the application's name |
 //! | `U` | a commit whose client waits for no other node (from protocol 3 on) | the gid |
+//! | `F` | which referee the sender has (from protocol 3 on) | 8 bytes |
 //! | `W` | to a transaction's origin: it waits for a lock here | the gid, microseconds (8 bytes) |
 
 use crate::advisory::AdvisoryMessage;
@@ -36,6 +37,7 @@ const ADVISORY: u8 = b'A';
 const UNAWAITED: u8 = b'U';
 const WHOSE: u8 = b'Q';
 const APPLICATION: u8 = b'N';
+const REFEREE: u8 = b'F';
 
 /// A message from one node to another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,6 +66,8 @@ pub enum Wire<'a> {
     Whose(Gid),
     /// The answer: its session's `application_name`; empty if that is not known.
     Application(Gid, &'a str),
+    /// A number that names the sender's referee; 0 if it knows none.
+    Referee(u64),
 }
 
 impl<'a> Wire<'a> {
@@ -115,6 +119,10 @@ impl<'a> Wire<'a> {
                 out.push(UNAWAITED);
                 gid.encode(&mut Writer::new(out));
             }
+            Self::Referee(name) => {
+                out.push(REFEREE);
+                Writer::new(out).u64(*name);
+            }
             Self::Whose(gid) => {
                 out.push(WHOSE);
                 gid.encode(&mut Writer::new(out));
@@ -164,6 +172,12 @@ impl<'a> Wire<'a> {
                 let (gid, us) = (Gid::decode(&mut r)?, r.u64()?);
                 r.finish()?;
                 Self::LockWait(gid, us)
+            }
+            REFEREE => {
+                let mut r = Reader::new(rest);
+                let name = r.u64()?;
+                r.finish()?;
+                Self::Referee(name)
             }
             ROW_LOCK => Self::RowLock(LockMessage::decode(rest)?),
             ADVISORY => Self::Advisory(AdvisoryMessage::decode(rest)?),
@@ -265,6 +279,7 @@ mod tests {
             9 if num.0 % 3 == 0 => Wire::Whose(gid),
             9 if num.0 % 3 == 1 => Wire::Unawaited(gid),
             9 => Wire::Application(gid, &parts.texts.0),
+            10 if num.0 % 2 == 0 => Wire::Referee(gid.xid.0),
             10 => Wire::Alive(Lsn(gid.xid.0), Instant(num.0)),
             11 => Wire::Generation(generations::Message::Released(num)),
             12 => Wire::LockWait(gid, num.0),

@@ -183,6 +183,7 @@ pub fn take(from: NodeId, message: &Wire<'_>) {
             });
             waits.into_iter().for_each(proc::wake);
         }
+        Wire::Referee(name) => shmem::peer(from).referee.store(*name, Ordering::Release),
         Wire::Whose(gid) => {
             let application = shmem::node(|state| state.application_of(gid));
             let mut bytes = Vec::new();

@@ -46,6 +46,11 @@ const REQUIRE_REFEREE: &str = "DO $$ BEGIN \
     RAISE 'the tables of the extension referee have triggers that may belong to other roles: drop them'; END IF; \
     PERFORM referee.request_grant(0, 0::bigint, ''::text, 0::bigint) WHERE false; END $$";
 
+/// What tells the referee's database from others, whichever address leads to it; empty if the role may not ask.
+const NAME: &str = "DO $$ BEGIN PERFORM set_config('mtm_node.referee', system_identifier::text || ' ' || oid::text, true) \
+    FROM pg_control_system(), pg_database WHERE datname = current_database(); \
+    EXCEPTION WHEN insufficient_privilege THEN END $$; SELECT current_setting('mtm_node.referee', true)";
+
 /// What there is of the connection.
 enum State {
     Down {
@@ -100,10 +105,6 @@ impl Default for Referee {
 
 fn answer_us() -> u64 {
     u64::from(guc::connect_timeout_s(ANSWER_S)) * 1_000_000
-}
-
-fn is_admitted() -> bool {
-    shmem::header().peers_set().iter().any(identity::is_admitted_by)
 }
 
 fn ask_own_address() -> Option<Opening> {
@@ -182,6 +183,7 @@ impl Referee {
         if self.conninfo != text {
             self.conninfo = text;
             self.is_copy = false;
+            shmem::header().referee.store(0, Ordering::Release);
             self.state = State::Down { until: Instant(0) };
             self.cleaned = (GenNum(0), Instant(0));
             health::note_referee("");
@@ -200,14 +202,18 @@ impl Referee {
         let down = State::Down { until: now.plus_us(RETRY_US) };
         self.state = match core::mem::replace(&mut self.state, down) {
             State::Down { until } if until > now => State::Down { until },
-            State::Down { .. } | State::Verifying(_) if is_admitted() => {
+            State::Down { .. } | State::Verifying(_) if identity::is_admitted() => {
                 State::Opening(self.open()?)
             }
             State::Down { .. } => self.verify(ask_own_address())?,
             State::Verifying(opening) => self.verify(Some(opening))?,
             State::Opening(opening) => match opening.poll()? {
                 Progress::Waits(opening) => State::Opening(opening),
-                Progress::Open(conn, _) => {
+                Progress::Open(conn, name) => {
+                    let name = name
+                        .filter(|name| !name.is_empty())
+                        .map_or(0, |name| identity::name_of(&name));
+                    shmem::header().referee.store(name, Ordering::Release);
                     if health::note_referee("") {
                         pgrx::log!("multimaster: connected to the referee");
                     }
@@ -256,7 +262,7 @@ impl Referee {
     fn open(&self) -> Result<Opening, ConnError> {
         let name = [("application_name", "mtm_referee")];
         // Changes nothing, and shows that the functions are there and may be called.
-        let first = format!("{REQUIRE_REFEREE}; {}", call(Question::Clean(GenNum(0))));
+        let first = format!("{REQUIRE_REFEREE}; {}; {NAME}", call(Question::Clean(GenNum(0))));
         let deadline = proc::now().plus_us(answer_us());
         Opening::start(&self.conninfo, &name, deadline, &first, "")
     }
@@ -264,6 +270,12 @@ impl Referee {
     /// Asks what is to be asked next.
     fn next(&mut self, mut conn: Conn) -> Result<State, ConnError> {
         let now = proc::now();
+        if self.grant.is_some()
+            && let Some(why) = health::different_referees()
+        {
+            self.complain(&why, &why);
+            self.give_up();
+        }
         let clean = GenNum(shmem::header().clean_referee.load(Ordering::Acquire));
         let question = if let Some((num, _)) = self.grant {
             Question::Grant(num)

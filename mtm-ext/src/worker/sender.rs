@@ -253,6 +253,12 @@ fn pump(node: NodeId, link: &mut Link, set: &WaitSet) -> Result<(), ConnError> {
         link.next_heartbeat = now.plus_us(interval);
         Wire::Alive(identity::told(node), now).encode(&mut message);
         link.outgoing.push(&message);
+        let header = shmem::header();
+        if header.peers_set().len() == 1 && identity::of_protocol(Protocol::THIRD).contains(node) {
+            message.clear();
+            Wire::Referee(header.referee.load(Ordering::Acquire)).encode(&mut message);
+            link.outgoing.push(&message);
+        }
     }
     let ring = shmem::ring(node);
     // What the connection does not take stays in the ring, which is bounded.

@@ -18,6 +18,7 @@ checks!("referee":
     both_lost_one_after_the_other,
     referee_away,
     a_copy_gets_no_grant,
+    different_referees_are_not_asked,
     rows_without_identity_keep_nobody_out,
 );
 
@@ -240,5 +241,31 @@ fn a_copy_gets_no_grant(a: &Arena) -> Result<()> {
     });
     copy.discard()?;
     tried?;
+    duo.end()
+}
+
+/// In a partition each node would get a grant.
+fn different_referees_are_not_asked(a: &Arena) -> Result<()> {
+    const SETTING: &str = "multimaster.referee_connstring";
+    const COMPLAINT: &str = "has another referee";
+    let duo = Duo::start(a, "misled")?;
+    let server = duo.referee.node(1)?;
+    server.connect()?.run("CREATE DATABASE other")?;
+    server.connect_as("other", "client")?.run("CREATE EXTENSION referee")?;
+    let names_other = |id| {
+        let way = format!("{} dbname=other", server.conninfo());
+        duo.node(id)?.configure(&[(SETTING.to_owned(), way)])?;
+        anyhow::Ok(admin(&duo.nodes, id)?.run("SELECT pg_reload_conf()")?)
+    };
+    names_other(2)?;
+    until("both nodes warn", WITHIN, || {
+        let report = flat(&duo.nodes.on(1)?.run("SELECT * FROM mtm.health()")?);
+        Ok((report.matches(COMPLAINT).count() == 2).then_some(()))
+    })?;
+    duo.node(2)?.kill()?;
+    duo.is_out(1, COMPLAINT)?;
+    ensure!(duo.grant()?.is_empty(), "node 1 has a grant");
+    names_other(1)?;
+    duo.writes(1, 1)?;
     duo.end()
 }

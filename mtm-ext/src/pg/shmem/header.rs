@@ -25,6 +25,8 @@ pub struct Peer {
     pub holder: AtomicU64,
     /// The server that answers at its address, as [`crate::identity`] names it; 0 if none does.
     pub server: AtomicU64,
+    /// What it has said last of its [`Header::referee`].
+    pub referee: AtomicU64,
     /// Whether it has let this server connect since that started.
     pub admitted: AtomicU32,
     /// The protocol that it has named when it connected last, 0 if it has not since this server
@@ -152,6 +154,8 @@ pub struct Header {
     pub checkpoint_waits: AtomicU32,
     /// When walsenders were last woken for records that our streams skip; monotonic us.
     pub streams_woken_us: AtomicU64,
+    /// A number for the database in which this node has found its referee; 0 if it has not.
+    pub referee: AtomicU64,
     /// The generation for which the referee is to be asked, 0 if none.
     pub ask_referee: AtomicU64,
     /// The last generation in which both nodes were ONLINE, as the referee is to know.

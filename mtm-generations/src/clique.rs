@@ -2,7 +2,7 @@
 //!
 //! Every node computes it from the same connectivity matrix and must find the same answer, so the
 //! tie-break is part of the function: of two cliques of one worth, the one that contains the lowest
-//! node in which they differ.
+//! node in which they differ. Only two nodes with a referee need not agree (specs/adr/0108).
 
 use mtm_core::{MAX_NODES, NodeId, NodeSet};
 

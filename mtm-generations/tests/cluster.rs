@@ -1,7 +1,10 @@
 //! Whole clusters of memberships in memory: elections under message loss and crashes.
 
 use mtm_core::{GenNum, Instant, Machine, NodeId, NodeSet, Outbox};
-use mtm_generations::{Effect, Input, Membership, Message, Record, StatusInGeneration, Timing};
+use mtm_generations::referee::Referee;
+use mtm_generations::{
+    Effect, Elected, Generation, Input, Membership, Message, Record, StatusInGeneration, Timing,
+};
 use std::collections::BTreeMap;
 
 const NODES: u8 = 3;
@@ -27,6 +30,8 @@ struct Cluster {
     unnoticed: Vec<(NodeId, NodeId, Instant)>,
     /// Who had to recover, and so has refused its clients.
     recovered: NodeSet,
+    /// `None` if it does not answer.
+    referee: Option<Referee>,
 }
 
 fn node(i: usize) -> NodeId {
@@ -64,6 +69,7 @@ impl Cluster {
             filling: vec![None; count.into()],
             unnoticed: Vec::new(),
             recovered: NodeSet::EMPTY,
+            referee: Some(Referee::new()),
         }
     }
 
@@ -108,11 +114,17 @@ impl Cluster {
                         inputs.push(Input::Recovered(num));
                     }
                     Effect::StartRecovery { num, .. } => self.recover(i, num),
-                    Effect::Online(_)
-                    | Effect::Lend { .. }
-                    | Effect::Recall { .. }
-                    | Effect::AskReferee(_)
-                    | Effect::CleanReferee(_) => {}
+                    Effect::AskReferee(num) => {
+                        let granted = self
+                            .referee
+                            .as_mut()
+                            .is_some_and(|referee| referee.request(node(i), num).is_ok());
+                        inputs.insert(0, Input::Referee { num, granted });
+                    }
+                    Effect::CleanReferee(num) => {
+                        self.referee.iter_mut().for_each(|referee| referee.clean(num))
+                    }
+                    Effect::Online(_) | Effect::Lend { .. } | Effect::Recall { .. } => {}
                 }
             }
             if let Some(w) = self.nodes[i].wanted() {
@@ -151,8 +163,9 @@ impl Cluster {
                 if self.up.contains(node(i)) {
                     self.step(i, Input::Connected(self.heard_by(node(i))));
                     self.end_filling(i);
-                    // A node that was left out while it ran catches up too: here, at once.
-                    self.step(i, Input::CaughtUp(true));
+                    // A node that was left out while it ran catches up too: here at once, if a member is online.
+                    let online = self.nodes[i].members_online().intersection(self.up);
+                    self.step(i, Input::CaughtUp(!online.is_empty()));
                 }
             }
             for _ in 0..self.wire.len() {
@@ -203,7 +216,9 @@ impl Cluster {
     fn restart(&mut self, i: usize) {
         let bytes = self.disks[i].to_bytes();
         let record = Record::from_bytes(&bytes, node(i), 7).expect("it was written whole");
+        let has_referee = self.nodes[i].has_referee();
         self.nodes[i] = Membership::new(record, self.timing, self.now.0, true);
+        self.nodes[i].set_referee(has_referee);
         self.up.insert(node(i));
         self.step(i, Input::Fenced(false));
         let mut out = Outbox::new();
@@ -215,7 +230,6 @@ impl Cluster {
                 _ => {}
             }
         }
-        self.step(i, Input::CaughtUp(true));
     }
 
     fn describe(&self) -> String {
@@ -423,4 +437,83 @@ fn any_majority_goes_on_whatever_came_before() {
         }
         cluster.settle();
     }
+}
+
+/// Only n3 came online in generation 2. The others elected 3 without it, and voted again before they were online.
+#[test]
+fn who_was_online_last_becomes_a_member() {
+    let (mut cluster, pair) = (Cluster::new(1, 0), NodeSet::first(2));
+    for (i, last_online_in) in [1, 1, 2].map(GenNum).into_iter().enumerate() {
+        let disk = &mut cluster.disks[i];
+        let generation = Generation { num: GenNum(3), members: pair, ..disk.current.generation };
+        let current = Elected { generation, donors: pair };
+        *disk = Record { current, last_vote: GenNum(4), last_online_in, ..*disk };
+        cluster.restart(i);
+    }
+    cluster.settle();
+}
+
+/// Two nodes at work, and their referee.
+fn two() -> Cluster {
+    let mut cluster = Cluster::of(2, 2, 0);
+    cluster.nodes.iter_mut().for_each(|node| node.set_referee(true));
+    cluster.run(1_000);
+    cluster
+}
+
+fn works_alone(cluster: &Cluster, i: usize) -> bool {
+    cluster.nodes[i].is_online() && cluster.nodes[i].current().generation.members.len() == 1
+}
+
+#[test]
+fn either_of_two_goes_on_when_the_other_withdraws() {
+    for broken in 0..2 {
+        let mut cluster = two();
+        cluster.step(broken, Input::Withdrawn(true));
+        cluster.run(1_000);
+        assert!(works_alone(&cluster, 1 - broken), "{}", cluster.describe());
+        cluster.step(broken, Input::Withdrawn(false));
+        cluster.settle();
+    }
+}
+
+#[test]
+fn one_of_two_waits_for_a_long_recovery_only_without_the_referee() {
+    let limit_us = Timing::default().recovery_limit_us;
+    for (slow, answers) in [(0, true), (1, true), (0, false), (1, false)] {
+        let mut cluster = two();
+        cluster.kill(slow);
+        cluster.settle();
+        cluster.referee = cluster.referee.filter(|_| answers);
+        cluster.recovery_us = 3 * limit_us;
+        cluster.restart(slow);
+        cluster.run(5_000);
+        assert!(!works_alone(&cluster, 1 - slow));
+        let went_on = (0..limit_us / 10_000).any(|_| {
+            cluster.run(10);
+            works_alone(&cluster, 1 - slow)
+        });
+        assert_eq!(went_on, answers, "{}", cluster.describe());
+        cluster.run(7 * limit_us / 1_000);
+        assert!(cluster.all_online(), "{}", cluster.describe());
+    }
+}
+
+#[test]
+fn a_donor_that_has_voted_again_goes_on_alone() {
+    let mut cluster = two();
+    cluster.disks[0].current.generation.num = GenNum(2);
+    cluster.disks[0].last_vote = GenNum(3);
+    cluster.kill(1);
+    cluster.restart(0);
+    cluster.settle();
+}
+
+#[test]
+fn one_of_two_goes_on_when_the_other_is_lost_as_a_third_is_added() {
+    let mut cluster = two();
+    let three = cluster.nodes[0].current().generation.configured.adding(node(2)).unwrap();
+    cluster.step(0, Input::Configure(three));
+    cluster.kill(1);
+    cluster.settle();
 }

@@ -51,7 +51,9 @@ impl Membership {
     fn configuration(&self) -> Configuration {
         let current = self.record.current.generation.configured;
         let settled = self.settled == current.version;
-        match self.configure {
+        // A change that cannot be elected must not keep the members from electing anything else.
+        let alive = || self.record.current.generation.members.intersection(self.clique());
+        match self.configure.filter(|wanted| wanted.has_majority(alive())) {
             Some(wanted) => wanted,
             None if settled => current.settled(),
             None => current,
@@ -82,8 +84,14 @@ impl Membership {
             return None;
         }
         let quorum = |set: NodeSet| configured.has_majority(set);
-        let mut alive = current.members.intersection(clique).intersection(configured.nodes);
+        let all = clique.intersection(configured.nodes);
+        let mut alive = current.members.intersection(all);
         let working = alive.intersection(self.members_online());
+        let is_only_late = late && !(missing || included || must || settles);
+        if is_only_late && working.len() == 1 && self.referee_decides(&current.configured) {
+            // If the referee does not answer, this node must campaign again, and the late one gets more time.
+            return working.contains(me).then_some(working);
+        }
         if late && quorum(working) {
             alive = working;
         }
@@ -91,13 +99,20 @@ impl Membership {
         // nodes "old members in the clique plus me" can stay a minority for ever.
         let smallest = if included || (must && member) { alive.with(me) } else { alive };
         if quorum(smallest) && (member || included) {
-            return Some(smallest);
+            return Some(self.with_a_donor(smallest, all));
         }
-        let all = clique.intersection(configured.nodes);
         if quorum(all) && !quorum(alive) {
             return Some(all);
         }
         if (missing || must) && self.may_go_on_alone() { Some(clique) } else { None }
+    }
+
+    /// Nobody is elected without one of the voters who were ONLINE last. If that is no member, it cannot catch up and
+    /// ask to be included either, since no member is ONLINE.
+    fn with_a_donor(&self, members: NodeSet, voters: NodeSet) -> NodeSet {
+        let worth =
+            |voter: &NodeId| (self.said_by(*voter).last_online_in, members.contains(*voter));
+        voters.iter().max_by_key(worth).map_or(members, |donor| members.with(donor))
     }
 
     /// How long a member may take to come ONLINE. When the others go on without it, they do not wait
@@ -123,7 +138,10 @@ impl Membership {
         let current = self.record.current.generation;
         if self.members_online() == current.members {
             self.not_all_online_since = None;
-            self.repeated = 0;
+            // The other one of two gets more time whenever it returns.
+            if current.members.len() > 1 {
+                self.repeated = 0;
+            }
             // Not by the first node alone, while the second one is none yet.
             if current.members.is_majority_of(current.configured.nodes) {
                 self.settled = current.configured.version;
@@ -176,18 +194,10 @@ impl Membership {
     /// (specs/adr/0110).
     fn awaits_donors(&self, now: Instant) -> bool {
         let Elected { generation, donors } = self.record.current;
-        let last_vote = |donor: NodeId| {
-            if donor == self.node() {
-                self.record.last_vote
-            } else {
-                self.peers[donor.index()].last_vote
-            }
-        };
+        let longest_us = self.timing.patience_us.min(self.timing.recovery_limit_us);
         let late = donors.intersection(self.clique()).difference(self.members_online());
-        late.iter().any(|donor| last_vote(donor) <= generation.num)
-            && self
-                .not_all_online_since
-                .is_some_and(|since| now.since(since) < self.timing.patience_us)
+        late.iter().any(|donor| self.said_by(donor).last_vote <= generation.num)
+            && self.not_all_online_since.is_some_and(|since| now.since(since) < longest_us)
     }
 
     /// Members of the proposal go first, lowest first; some jitter separates equals.
@@ -217,7 +227,10 @@ impl Membership {
         // that it is one of two already.
         let needs_grant = self.has_referee && configured.nodes.len() == 2 && members.len() == 1;
         let waits = if needs_grant { GRANT_WAITS } else { 1 };
-        let asked = self.clique().intersection(configured.nodes).without(me);
+        // The grant is enough, and a late node may be unable to vote.
+        let voters =
+            if needs_grant && self.referee_decides(&configured) { members } else { self.clique() };
+        let asked = voters.intersection(configured.nodes).without(me);
         let mut last_online_in = [GenNum(0); MAX_NODES as usize];
         last_online_in[me.index()] = self.record.last_online_in;
         self.campaign = Some(Campaign {

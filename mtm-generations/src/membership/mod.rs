@@ -117,7 +117,7 @@ pub enum Input {
         /// Whether this node holds the grant.
         granted: bool,
     },
-    /// An administrator adds or drops a node.
+    /// An administrator adds or drops a node. That waits until the members are a majority of the new nodes.
     Configure(Configuration),
     /// Other durations from now on.
     Timing(Timing),
@@ -363,9 +363,10 @@ impl Membership {
     /// Whether this node would go on alone, if the referee lets it.
     pub fn may_go_on_alone(&self) -> bool {
         let current = self.record.current.generation;
+        let is_donor = self.record.current.donors.contains(self.node());
         self.referee_decides(&current.configured)
             && current.members.contains(self.node())
-            && self.record.last_online_in == current.num
+            && (self.record.last_online_in == current.num || is_donor && self.cannot_be_online())
             && self.clique() == NodeSet::only(self.node())
     }
 
@@ -466,7 +467,9 @@ impl Membership {
         }
         best_clique(&matrix, nodes, |clique| {
             let members = clique.intersection(current.members);
-            (configured.has_majority(clique), members.len(), clique.len())
+            // The other one of two may be unable to ask the referee.
+            let is_own = self.referee_decides(&configured) && clique.contains(self.node());
+            (configured.has_majority(clique), members.len(), clique.len(), is_own)
         })
     }
 
@@ -516,6 +519,15 @@ impl Membership {
             // What silent peers said long ago says nothing about now.
             NodeSet::EMPTY
         }
+    }
+
+    /// What a peer said last, or this node would say.
+    fn said_by(&self, node: NodeId) -> Peer {
+        if node != self.node() {
+            return self.peers[node.index()];
+        }
+        let Record { current, last_vote, last_online_in, .. } = self.record;
+        Peer { hears: self.hears(), current: current.generation.num, last_vote, last_online_in }
     }
 
     /// What this node says it hears: only itself when it wants to be left out.

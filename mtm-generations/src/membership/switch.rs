@@ -44,7 +44,8 @@ impl Membership {
         }
         let elected = self.wanted.take().ok_or(Misuse::NoSwitch)?;
         let num = elected.generation.num;
-        let same = elected.generation.members == self.record.current.generation.members;
+        let same = elected.generation.members == self.record.current.generation.members
+            || self.referee_decides(&elected.generation.configured);
         let more = u32::from(self.has_waited_long(now));
         self.repeated = if same { self.repeated.saturating_add(more) } else { 0 };
         self.record.current = elected;

@@ -210,6 +210,9 @@ const OLDER_FROM: u64 = 10_000_000;
 /// See [`Plan::readers_wait`].
 pub(crate) const READERS_FROM: u64 = 30_000_000;
 
+/// See [`Plan::loses_a_minority`].
+const MINORITY_FROM: u64 = 60_000_000;
+
 /// What kind of trouble a history is biased to; plain chance reaches some rules too rarely.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Flavour {
@@ -240,6 +243,8 @@ pub enum Flavour {
     /// The others go on without an origin that cannot follow for long, and readers ask it. Only looked at on
     /// demand.
     Latecomer,
+    /// A standby is promoted under load, and the two others fail as it joins. Only looked at on demand.
+    Heir,
 }
 
 impl Plan {
@@ -275,8 +280,15 @@ impl Plan {
             Flavour::Sitters => sitters(&mut rng, &mut plan),
             Flavour::Forgetful => forgetful(&mut rng, &mut plan),
             Flavour::Latecomer => latecomer(&mut rng, &mut plan),
+            Flavour::Heir => heir(&mut rng, &mut plan),
         }
         plan
+    }
+
+    /// Whether a bare majority must work before all nodes return. Not where nodes are added: until each has met a
+    /// clone, the cluster tolerates less (specs/adr/0112).
+    pub(crate) const fn loses_a_minority(&self) -> bool {
+        self.seed >= MINORITY_FROM && self.changes.is_empty()
     }
 
     /// Nodes do not find out at the same moment that all of them know what a straggler is.
@@ -756,6 +768,25 @@ fn changes(rng: &mut Rng, plan: &mut Plan) {
         plan.changes.push((near / 2 + rng.below(50_000), change));
     }
     plan.changes.sort_by_key(|(at, _)| *at);
+}
+
+fn heir(rng: &mut Rng, plan: &mut Plan) {
+    calm(plan);
+    (plan.initial, plan.standbys, plan.heal_at_us) = (3, true, 1_600_000);
+    let added = rng.between(600_000, 660_000);
+    plan.changes = vec![(300_000, Change::Drop(1)), (added, Change::Add(3))];
+    // Each has something of the other prepared, so neither may read the standby's log yet.
+    clients(plan, 0, 0..30, (added, 4_000), 1_000_000);
+    clients(plan, 2, 30..60, (added, 4_000), 1_000_000);
+    let mut at = added + rng.below(120_000);
+    for node in [2, 0] {
+        plan.faults.push((added, Fault::SlowDisk(node, rng.between(1, 20))));
+        plan.faults.push((at, Fault::Crash(node)));
+        plan.faults.push((at + rng.below(100_000), Fault::Restart(node)));
+        at += rng.below(300_000);
+    }
+    plan.faults.sort_by_key(|(at, _)| *at);
+    plan.transactions.sort_by_key(|t| t.at_us);
 }
 
 fn returns(rng: &mut Rng, plan: &mut Plan) {

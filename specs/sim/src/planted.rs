@@ -203,7 +203,7 @@ pub const CASES: &[Case] = &[
     changes(Planted::Driver(Driver::CloneVouches), 50),
     changes(Planted::Driver(Driver::CloneServesAll), 2_000),
     from(650, changes(Planted::Driver(Driver::StandbyIgnored), 100)),
-    from(51_009_897, driver(Driver::StandbyUnread, FIVE, 1)),
+    case(Planted::Driver(Driver::StandbyUnread), FIVE, Some(Flavour::Heir), 200),
     users(Driver::UsersUndecided, 100),
     users(Driver::UsersNotRecovered, 100),
     users(Driver::SecondAtOnce, 20),

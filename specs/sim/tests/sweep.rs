@@ -189,3 +189,26 @@ fn quick_elections_do_not_put_off_the_next_one() {
         assert_eq!(run(&Plan::new(seed, Shape::Nodes(5)), false).violation, None, "seed {seed}");
     }
 }
+
+/// A minority is lost while the others heal, and stays away.
+#[test]
+fn a_bare_majority_works() {
+    let shapes = vec![Shape::Nodes(3), Shape::Nodes(5)];
+    let (coverage, failures) = Sweep { from: 60_000_000, seeds: 150, shapes, jobs: 1 }.run();
+    assert_eq!(failures.first().map(|f| (f.plan.seed, f.verdict.violation.clone())), None);
+    assert!(coverage.iter().all(|(_, coverage)| coverage.majorities > 50), "{coverage:?}");
+}
+
+/// A fifth node is wanted before the fourth is there, and a member restarts.
+#[test]
+fn a_change_without_a_majority_holds_up_no_election() {
+    assert_eq!(run(&Plan::new(60_001_594, Shape::Nodes(5)), false).violation, None);
+}
+
+#[test]
+fn a_standby_becomes_no_donor_that_nobody_may_read() {
+    for seed in 0..200 {
+        let verdict = run(&Plan::flavoured(seed, Shape::Nodes(5), Flavour::Heir), false);
+        assert_eq!(verdict.violation, None, "seed {seed}");
+    }
+}

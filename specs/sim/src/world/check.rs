@@ -161,7 +161,7 @@ impl World {
 
     /// Whether everything is as it should be when nothing disturbs; what is not.
     pub(super) fn converged(&mut self) -> Result<(), String> {
-        let (members, all) = (self.members(), self.configured());
+        let (members, all) = (self.present(), self.configured().difference(self.absent));
         let first = members[0];
         let num = self.current(first).generation.num;
         for &i in &members {
@@ -249,7 +249,8 @@ impl World {
 
     pub(super) fn final_checks(&mut self) {
         if let Err(what) = self.converged().and_then(|()| self.forgotten()) {
-            self.oracle.violated("FinallyWorks", what);
+            let invariant = if self.absent.is_empty() { "FinallyWorks" } else { "MajorityWorks" };
+            self.oracle.violated(invariant, what);
             return;
         }
         self.users_ended_by_decision();

@@ -1,6 +1,5 @@
 //! Clients and the backends that run their transactions.
 
-use super::check::PROBE_ROW;
 use super::host::Backend;
 use super::{Op, World};
 use crate::database::{Body, Owner};
@@ -20,15 +19,16 @@ impl World {
         self.start(t);
     }
 
-    /// When everything is quiet again, every node commits one more transaction.
-    pub(super) fn probe(&mut self) {
-        self.probed = true;
-        let members = self.members();
+    /// When everything is quiet again, every node commits one more transaction, of a row from this one on. Tells
+    /// whether all have.
+    pub(super) fn probe(&mut self, first_row: u8) -> bool {
+        let (members, mut is_done) = (self.present(), true);
         for &node in &members {
-            let keys = vec![PROBE_ROW + node as u8];
+            let keys = vec![first_row + node as u8];
             if self.hosts[members[0]].db.rows.contains_key(&keys[0]) {
                 continue;
             }
+            is_done = false;
             self.start(Transaction {
                 at_us: 0,
                 node,
@@ -38,6 +38,7 @@ impl World {
                 user: None,
             });
         }
+        is_done
     }
 
     fn start(&mut self, t: Transaction) {

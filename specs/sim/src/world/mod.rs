@@ -8,6 +8,7 @@ mod effect;
 mod fault;
 mod host;
 mod local;
+mod majority;
 mod network;
 mod reader;
 mod recovery;
@@ -43,6 +44,8 @@ pub struct Coverage {
     pub readers_waited: u64,
     /// Transactions that they did not wait for any more, since they were not decided.
     pub readers_passed: u64,
+    /// Histories in which a bare majority had to go on.
+    pub majorities: u64,
     /// ... that they are aborted everywhere.
     pub aborted: u64,
     /// ... nothing, or that nobody knows.
@@ -95,7 +98,7 @@ pub struct Coverage {
 
 impl Coverage {
     /// The number of each thing, with its name.
-    pub fn counts(&self) -> [(&'static str, u64); 30] {
+    pub fn counts(&self) -> [(&'static str, u64); 31] {
         [
             ("histories", self.histories),
             ("steps", self.steps),
@@ -103,6 +106,7 @@ impl Coverage {
             ("acknowledged", self.acknowledged),
             ("readers_waited", self.readers_waited),
             ("readers_passed", self.readers_passed),
+            ("majorities", self.majorities),
             ("aborted", self.aborted),
             ("unknown", self.unknown),
             ("refused", self.refused),
@@ -139,6 +143,7 @@ impl Coverage {
             acknowledged,
             readers_waited,
             readers_passed,
+            majorities,
             aborted,
             unknown,
             refused,
@@ -170,6 +175,7 @@ impl Coverage {
         *acknowledged += o.acknowledged;
         *readers_waited += o.readers_waited;
         *readers_passed += o.readers_passed;
+        *majorities += o.majorities;
         *aborted += o.aborted;
         *unknown += o.unknown;
         *refused += o.refused;
@@ -302,6 +308,8 @@ pub(crate) enum Event {
     Change(usize, u64),
     /// Looks for configured nodes that do not exist yet.
     Births,
+    /// A node of the minority is lost.
+    Loss(usize),
 }
 
 pub(crate) struct World {
@@ -317,6 +325,8 @@ pub(crate) struct World {
     cut: Vec<Vec<bool>>,
     loss_percent: u64,
     healing: bool,
+    /// The minority that stays away until the others work.
+    absent: NodeSet,
     /// After healing every node has run one more transaction.
     probed: bool,
     oracle: Oracle,
@@ -361,6 +371,7 @@ impl World {
             cut: vec![vec![false; machines]; machines],
             loss_percent: 0,
             healing: false,
+            absent: NodeSet::EMPTY,
             probed: false,
             oracle: Oracle::default(),
             coverage: Coverage { histories: 1, ..Coverage::default() },
@@ -391,13 +402,19 @@ impl World {
             if at >= heal_at && !self.healing {
                 self.now = Instant(heal_at);
                 self.heal();
+                self.choose_minority();
             }
             if self.healing && at >= next_look {
                 if self.converged().is_ok() {
                     if self.probed && self.forgotten().is_ok() {
                         break;
                     }
-                    self.probe();
+                    if self.absent.is_empty() {
+                        self.probed = true;
+                        self.probe(check::PROBE_ROW);
+                    } else {
+                        self.probe_majority();
+                    }
                 }
                 next_look = at + 50_000;
             }
@@ -432,7 +449,11 @@ impl World {
             Event::Arrive(_, to, ..) | Event::Item { to, .. } => Some(*to),
             Event::Decode(from, _) => Some(*from),
             Event::Wake(i, _) | Event::Op(i, ..) => Some(*i),
-            Event::Begin(_) | Event::Fault(_) | Event::Change(..) | Event::Births => None,
+            Event::Begin(_)
+            | Event::Fault(_)
+            | Event::Change(..)
+            | Event::Births
+            | Event::Loss(_) => None,
         }
     }
 
@@ -469,6 +490,7 @@ impl World {
             Event::Begin(which) => self.begin(which),
             Event::Change(which, tries) => self.change(which, tries),
             Event::Births => self.births(),
+            Event::Loss(i) => self.lose(i),
             Event::Fault(which) => {
                 let fault = self.plan.faults[which].1;
                 if !self.healing {

@@ -39,7 +39,9 @@ impl World {
         if outside {
             self.read_ahead(i);
         }
-        let caught_up = outside && self.rng.chance(20);
+        // Servers ask only with a donor. To ask without is safe, but hides that nobody else would campaign.
+        let may_ask = self.hosts[i].catching_up.is_some() || !self.plan.loses_a_minority();
+        let caught_up = outside && may_ask && self.rng.chance(20);
         if caught_up != self.hosts[i].caught_up && (caught_up || !dead) {
             self.hosts[i].caught_up = caught_up;
             self.feed(i, Input::Generation(generations::Input::CaughtUp(caught_up)));

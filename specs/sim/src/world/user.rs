@@ -232,7 +232,7 @@ impl World {
     /// In the end all nodes have the same, and what is gone was ended by a decided operation (TLA+
     /// `UserAgreement`).
     pub(super) fn users_agree(&self) -> Result<(), String> {
-        let members = self.members();
+        let members = self.present();
         let first = &self.hosts[members[0]].db;
         for i in members {
             let host = &self.hosts[i];

@@ -158,9 +158,11 @@ pub(crate) fn pass(schema: &[u8], name: &[u8], last: i64, is_bound: bool) {
     // SAFETY: a lock of this transaction, or none.
     let is_free =
         || unsafe { pg_sys::ConditionalLockRelationOid(relid, pg_sys::RowExclusiveLock as i32) };
+    // Who is in the way of a replay is ended, but for what users have prepared: its end may lie behind this.
+    let gets_way = || replays() && shmem::node(|state| state.users().iter().next().is_none());
     if let Some(share) = share()
         && !own.cycle
-        && (is_free() || proxies::have(relid))
+        && (is_free() || proxies::have(relid) || gets_way())
     {
         last_value::advance(relid, |at| {
             if is_bound { at.skipping(&own, last) } else { at.passing(&own, share.stride(), last) }

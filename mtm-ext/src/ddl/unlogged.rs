@@ -166,7 +166,17 @@ pub(super) fn gather(table: pg_sys::Oid) {
     };
     let mut taken = Vec::new();
     let mut seen: Vec<String> = old_rows(table, &name).into_iter().collect();
-    for node in shmem::header().peers_set().intersection(shmem::other_members()) {
+    for node in shmem::header().peers_set() {
+        if !shmem::other_members().contains(node) {
+            report::warning(
+                format!("node {node} is away, and will lose its rows of unlogged table {name}"),
+                "",
+                "To keep them, roll back and wait until it is online.",
+            );
+            // It may return before the commit.
+            taken.push((node, EMPTY.to_owned()));
+            continue;
+        }
         match take(node, table, &known, &mut seen, outdated) {
             Ok(state) => taken.extend(state.map(|state| (node, state))),
             Err(error) => report::error(
@@ -202,6 +212,9 @@ const READS: [&str; 2] = [
 /// a view runs. Servers before 15.8 have no such setting.
 const NO_VIEWS: &str = "SELECT pg_catalog.set_config(name, 'view, foreign-table', false) \
     FROM pg_catalog.pg_settings WHERE name = 'restrict_nonsystem_relation_kind'";
+
+/// The [`state`] of a table without rows.
+const EMPTY: &str = "0 0";
 
 /// Which versions of rows a table has.
 fn state(name: &str) -> String {
@@ -251,7 +264,7 @@ fn values(rows: &str) -> impl Iterator<Item = Option<String>> {
 }
 
 /// Before the peers execute the statement: each refuses if its rows are not those that were taken.
-/// One that recovers has none to lose, and can refuse nothing.
+/// One that recovers can refuse nothing.
 fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
     let quoted =
         |text: &str| String::from_utf8_lossy(&parse::literal(text.as_bytes())).into_owned();

@@ -216,6 +216,10 @@ impl Config {
         }
         for node in NodeSet::first(MAX_NODES) {
             shmem::peer(node).holder.store(self.holder(node), Ordering::Release);
+            // The next server with this number may have another one.
+            if !header.configured_nodes().contains(node) {
+                shmem::peer(node).referee.store(0, Ordering::Release);
+            }
         }
         let Changes { joining, strangers, .. } = &self.changes;
         let joining = joining.iter().map(|joining| joining.node).collect::<NodeSet>();
@@ -440,6 +444,7 @@ pub fn remove() -> io::Result<()> {
     header.refereed_out.store(0, Ordering::Release);
     header.clean_referee.store(0, Ordering::Release);
     end_machine();
+    header.left_out.store(0, Ordering::Release);
     header.nodes.store(0, Ordering::Relaxed);
     header.my_id.store(0, Ordering::Relaxed);
     header.cluster_id.store(0, Ordering::Relaxed);

@@ -7,17 +7,17 @@
 //! | `WriteCommit`, `Answer`, `GiveUp` | the transaction's backend, told through its place |
 //! | `CommitPrepared`, `RollbackPrepared` | the worker that has it, else the resolver; see [`feed_here`] |
 //! | `Discard` | the worker that has it: it is cancelled |
-//! | `Persist`, `SendGeneration`, `StartRecovery`, `Online` | `mtm-campaigner` |
+//! | `Persist`, `SendGeneration`, `StartRecovery`, `Online` | `mtm-campaigner`; see [`note_return`], too |
 //! | `AskReferee`, `CleanReferee` | `mtm-dmq-sender` |
 //! | all others, also `Lend` and `Recall` | whoever stepped: they answer its own input |
 
-use crate::pg::proc;
 use crate::pg::shmem::{self, Backend, NodeState};
+use crate::pg::{proc, walscan};
 use crate::transaction::wal_records::LogRecord;
 use crate::transaction::{prepare_reservation, snapshot};
 use crate::{cluster, dmq, pause};
 use core::sync::atomic::Ordering;
-use mtm_core::{Gid, LocalXid, Machine, NodeSet, Outbox};
+use mtm_core::{GenNum, Gid, LocalXid, Machine, NodeSet, Outbox};
 use mtm_generations::Input as Generation;
 use mtm_logrep::journal::ParallelSafe;
 use mtm_node::protocol::Protocol;
@@ -62,7 +62,8 @@ pub fn configure(wanted: mtm_generations::Configuration) -> bool {
 
 /// Announces this process' transaction; its place is taken, and the name that its operation on a
 /// user's transaction needs, in the same step in which it is stamped and numbered. `None`, and
-/// nothing happened, if this node does not serve or members are missing. It changes these `tables`.
+/// nothing happened, if this node does not serve, has been away since the transaction wrote, or members
+/// are missing. It changes these `tables`.
 ///
 /// # Errors
 /// When the name is not free for it: nothing is announced.
@@ -73,7 +74,8 @@ pub fn announce(
 ) -> Result<Option<Effect>, Obstacle> {
     let answers = |e: &Effect| matches!(e, Effect::WriteAnnouncement(_) | Effect::Rejected(..));
     let may = |state: &mut NodeState| {
-        let may = state.node().is_some_and(|node| cluster::may_announce(&node));
+        let may = state.node().is_some_and(|node| cluster::may_announce(&node))
+            && !shmem::header().is_before_return(xid);
         state.mine().operation = operation.filter(|_| may);
         state.mine().changes = Some((xid.short(), tables));
         may
@@ -141,6 +143,11 @@ fn run(
             unseen.iter().for_each(|gid| node.holds_back(gid));
             let step = node.step(now, input, &mut out);
             unseen.iter().for_each(|gid| node.begins_to_commit(gid));
+            let generation = &node.membership().current().generation;
+            let left_out = generation.configured.nodes.difference(generation.members);
+            if left_out != shmem::header().left_out_set() {
+                shmem::header().left_out.store(left_out.bits(), Ordering::Release);
+            }
             let now_online = elects && !were_online && are_all_online(&node);
             let safe = |e: &Effect| matches!(e, Effect::WriteParallelSafe(_));
             let held: Vec<(Gid, bool)> =
@@ -183,6 +190,7 @@ fn run(
                     LogRecord::ParallelSafe(ParallelSafe { num, held, users }).write_durably();
                     inputs.push_back(Input::Generation(Generation::ParallelSafe(num)));
                 }
+                Effect::StartRecovery { num, .. } => note_return(num),
                 Effect::CommitPrepared(_) | Effect::RollbackPrepared(_)
                     if finisher == Finisher::Workers => {}
                 Effect::Persist { .. }
@@ -191,7 +199,6 @@ fn run(
                 | Effect::Answer(..)
                 | Effect::GiveUp(_)
                 | Effect::Discard(_)
-                | Effect::StartRecovery { .. }
                 | Effect::Online(_)
                 | Effect::AskReferee(_)
                 | Effect::CleanReferee(_) => {}
@@ -200,6 +207,15 @@ fn run(
         }
     }
     mine
+}
+
+/// This node recovers into generation `num`. Unless it was ONLINE in the one before, the others may have gone on without it.
+fn note_return(num: GenNum) {
+    if look(|node| node.membership().record().last_online_in.0 + 1) != Some(num.0) {
+        shmem::row_locks(|locks| locks.was_away());
+        shmem::header().return_xid.store(walscan::next_xid().0, Ordering::Release);
+        shmem::header().returns.fetch_add(1, Ordering::AcqRel);
+    }
 }
 
 /// The transaction that is told or seen in this step, if its client waits for no other node's commit.

@@ -142,6 +142,8 @@ pub struct Place {
     held: Held,
     /// Its first lock is an optimistic lock.
     is_optimistic: bool,
+    /// See [`LockManager::has_lost_locks`].
+    has_lost_locks: bool,
     wanted: Option<Wanted>,
     tables: Part,
     loans: Loans,
@@ -152,6 +154,7 @@ impl Place {
     pub const FREE: Self = Self {
         held: Held::NONE,
         is_optimistic: false,
+        has_lost_locks: false,
         wanted: None,
         tables: Part::NONE,
         loans: Loans::NONE,
@@ -378,6 +381,20 @@ impl LockManager<'_> {
         Wish::Asks(request, missing)
     }
 
+    /// The others may have gone on without asking this node: what they had given or lent to it is void.
+    pub fn was_away(&mut self) {
+        self.shared.tables.fill(Table::new(0));
+        for at in 0..self.places.len() {
+            self.places[at].has_lost_locks |= self.is_locker(at) || self.count(at) > 0;
+            self.places[at].loans.end();
+        }
+    }
+
+    /// Whether the transaction of this process relies on locks that others may have had meanwhile.
+    pub fn has_lost_locks(&self, at: usize) -> bool {
+        self.places.get(at).is_some_and(|place| place.has_lost_locks)
+    }
+
     /// How the wish of this process stands; `others` take part in the cluster by now.
     pub fn look(&mut self, at: usize, others: NodeSet) -> Standing {
         let place = &mut self.places[at];
@@ -409,6 +426,7 @@ impl LockManager<'_> {
     /// The transaction of this process has ended. `answer` sends what others have waited for.
     pub fn end(&mut self, at: usize, answer: impl FnMut(NodeId, LockMessage)) {
         self.release(at, 0, answer);
+        self.places[at].has_lost_locks = false;
         self.places[at].loans.end();
     }
 
@@ -496,6 +514,8 @@ impl LockManager<'_> {
             send(self.grant(&request, now));
         }
         for wanted in self.places.iter_mut().filter_map(|place| place.wanted.as_mut()) {
+            // It may have returned since the wait began.
+            wanted.others.insert(ticket.node);
             let mine = wanted.request;
             if mine.row.table == row.table {
                 wanted.asked.insert(ticket.node);

@@ -771,3 +771,24 @@ fn a_table_that_one_node_uses_costs_no_messages() {
     let wish = world.manager(0).want(0, row, (Strength::Update, Purpose::Change), alive, now);
     assert!(matches!(wish, Wish::Asks(_, nodes) if nodes == NodeSet::only(id(1))), "{wish:?}");
 }
+
+#[test]
+fn who_waits_counts_with_a_node_that_has_returned() {
+    let mut world = World::new(1, 3, 1, false);
+    let (row, now, all) = (Row::new(7, 1), Instant(world.now), world.alive);
+    let mut ask = |node, how, members| match world.manager(node).want(0, row, how, members, now) {
+        Wish::Asks(request, _) => request,
+        wish => panic!("{wish:?}"),
+    };
+    let update = ask(0, (Strength::Update, Purpose::Change), NodeSet::first(2));
+    let shares = [2, 1].map(|node| ask(node, (Strength::Share, Purpose::Hold), all));
+    let mut waiter = world.manager(0);
+    let mut ticket = update.ticket;
+    for mut share in shares {
+        let _ = waiter.answered(id(1), &LockMessage::Busy(ticket, Some(Strength::Share)));
+        share.ticket.clock = ticket.clock + 1;
+        assert_eq!(waiter.asked(share, now, drop), [0], "it passes");
+        ticket = waiter.request(0).unwrap().ticket;
+    }
+    assert!(matches!(waiter.look(0, all), Standing::Waits(nodes, _) if nodes.contains(id(2))));
+}

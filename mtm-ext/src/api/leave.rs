@@ -71,7 +71,9 @@ fn have_dropped(config: &Config, me: NodeId) {
     let mut why = "no other node can be reached".to_owned();
     let mut detail = String::new();
     for (node, conninfo) in config.nodes.iter().filter(|(node, _)| others.contains(*node)) {
-        let asked = members::connect_to_node(*node, conninfo).and_then(|mut conn| {
+        // In a session that goes on when the others cease to hear this node.
+        let asked = members::connect(conninfo).and_then(|mut conn| {
+            crate::addresses::verify(&mut conn, *node)?;
             conn.query(&identity::holder_statement(), &[])?;
             let query = drop_query(&mut conn)?;
             conn.query(query, &[&me.to_string()])

@@ -1,7 +1,7 @@
 //! All nodes of the cluster at once, for what changes who they are.
 
 use crate::pg::conn::{Conn, ConnError, REQUIRE_EXTENSION, Rows};
-use crate::pg::{proc, shmem, xact};
+use crate::pg::{node_sessions, proc, shmem, xact};
 use crate::requirements::{self, Facts};
 use crate::{config, guc, machine, report};
 use mtm_core::{NodeId, NodeSet};
@@ -205,12 +205,17 @@ pub fn await_that(what: &str, hint: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
+const KEYWORDS: [(&str, &str); 2] =
+    [("application_name", crate::cluster::ADMIN), ("client_encoding", "UTF8")];
+const SETTINGS: &str = "SET client_min_messages = error; SET search_path = pg_catalog, pg_temp";
+
 /// Connects to a node as its administrator.
 ///
 /// # Errors
 /// As [`connect`], and when another server answers.
 pub fn connect_to_node(node: NodeId, conninfo: &str) -> Result<Conn, ConnError> {
-    let mut conn = connect(conninfo)?;
+    let mut conn = node_sessions::connect(node, conninfo, &KEYWORDS, guc::connect_timeout())?;
+    conn.query(&format!("{SETTINGS}; {REQUIRE_EXTENSION}"), &[])?;
     crate::addresses::verify(&mut conn, node)?;
     Ok(conn)
 }
@@ -230,12 +235,9 @@ pub fn connect(conninfo: &str) -> Result<Conn, ConnError> {
 /// # Errors
 /// When there is no connection.
 pub fn connect_to_server(conninfo: &str, extra: &[(&str, &str)]) -> Result<Conn, ConnError> {
-    let mut keywords =
-        vec![("application_name", crate::cluster::ADMIN), ("client_encoding", "UTF8")];
-    keywords.extend_from_slice(extra);
-    let mut conn = Conn::connect(conninfo, &keywords, guc::connect_timeout())?;
+    let mut conn = Conn::connect(conninfo, &[&KEYWORDS, extra].concat(), guc::connect_timeout())?;
     if extra.is_empty() {
-        conn.query("SET client_min_messages = error; SET search_path = pg_catalog, pg_temp", &[])?;
+        conn.query(SETTINGS, &[])?;
     }
     Ok(conn)
 }

@@ -10,7 +10,7 @@
 
 use crate::api::clients;
 use crate::pg::callbacks::About;
-use crate::pg::{name_givers, proc, session, shmem, sqlrun, xact};
+use crate::pg::{name_givers, node_sessions, proc, session, shmem, sqlrun, xact};
 use crate::transaction::statement_hooks;
 use crate::{cluster, guc, machine, report};
 use core::cell::Cell;
@@ -86,6 +86,7 @@ fn is_exempt(application: &str) -> bool {
 pub fn login(application: &str, database: &dyn Fn() -> u32) {
     if session::login().superuser && session::is_of_nodes(application) {
         crate::locks::proxies::set_passing(true);
+        node_sessions::logs_in();
     }
     let copied = shmem::header().copied.load(Ordering::Acquire);
     if copied != 0 {
@@ -275,8 +276,14 @@ pub fn has_made_node() {
 /// Before a statement or a query: returns if it may go on.
 pub fn statement(about: &dyn Fn() -> About) {
     crate::rows::large_objects::statement_begins();
+    node_sessions::statement_begins();
     calls();
     end_on_drained();
+    require_service(about);
+    super::lost_locks::statement(about);
+}
+
+fn require_service(about: &dyn Fn() -> About) {
     let old = OLD_SNAPSHOT.get() != 0;
     if serves_for_sure() && !old {
         return;
@@ -349,6 +356,7 @@ fn refuse_old_snapshot(about: &dyn Fn() -> About) {
 }
 
 fn refuse_became_online() -> ! {
+    OLD_SNAPSHOT.set(statement_hooks::transaction());
     report::error(
         PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
         "could not serialize access: this node became online during the transaction",
@@ -388,6 +396,8 @@ fn wait_until_served(new: bool) -> (bool, GenNum) {
 }
 
 fn refuse() -> ! {
+    // The snapshot outlasts a rollback to a savepoint.
+    OLD_SNAPSHOT.set(statement_hooks::transaction());
     let (message, reason) = complaint();
     let detail = if statement_hooks::in_transaction_block() {
         format!("The transaction was rolled back. {reason}")

@@ -378,6 +378,7 @@ pub(super) fn announce(
 fn stamp(xid: LocalXid, operation: Option<Operation>) -> Gid {
     let start = proc::now();
     loop {
+        super::lost_locks::commit(xid);
         match machine::announce(xid, tables(), operation) {
             Err(obstacle) => super::prepare_transaction::raise_taken(obstacle),
             Ok(None) => refuse_unless_online(),

@@ -7,6 +7,7 @@ pub mod commit_errors;
 mod commit_timeout;
 pub mod deadlocks;
 mod group_commit;
+mod lost_locks;
 pub mod prepare_transaction;
 pub mod readers;
 mod refusal_text;

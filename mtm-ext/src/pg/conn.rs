@@ -5,8 +5,10 @@
 
 use super::dns::{self, Lookup, Way};
 use super::proc::{self, Interest};
+use super::shmem;
 use core::fmt::Write;
 use core::sync::atomic::{AtomicU64, Ordering};
+use mtm_core::NodeId;
 use pq_sys as pq;
 use std::ffi::{CStr, CString};
 use thiserror::Error;
@@ -83,6 +85,8 @@ pub struct Conn {
     patience_us: Option<u64>,
     /// What is sent must not begin with [`MARK`]: commands of replication have no comments.
     replicates: bool,
+    /// The node at the other end, if no answer is waited for once it is lost.
+    node: Option<NodeId>,
 }
 
 /// What libpq waits for while it connects.
@@ -216,6 +220,20 @@ pub(super) fn timed_out() -> ConnError {
     ConnError::Connection("connection timed out".to_owned())
 }
 
+/// How often to look whether the node at the other end is lost.
+const LOOK_US: u64 = 200_000;
+
+/// For who needs an answer of this node.
+///
+/// # Errors
+/// When the cluster goes on without it, and it is silent.
+pub fn refuse_lost(node: NodeId) -> Result<(), ConnError> {
+    if shmem::header().lost_set().contains(node) {
+        return Err(ConnError::Connection("the cluster has lost the node".to_owned()));
+    }
+    Ok(())
+}
+
 /// Waits for names that are looked up.
 fn await_way(lookup: &Lookup, left: impl Fn() -> Option<u64>) -> Result<Way, ConnError> {
     loop {
@@ -242,6 +260,16 @@ impl Conn {
         extra: &[(&str, &str)],
         timeout_s: i32,
     ) -> Result<Self, ConnError> {
+        Self::connect_to(None, conninfo, extra, timeout_s)
+    }
+
+    /// The same, but nothing is waited for once this `node` is lost.
+    pub(super) fn connect_to(
+        node: Option<NodeId>,
+        conninfo: &str,
+        extra: &[(&str, &str)],
+        timeout_s: i32,
+    ) -> Result<Self, ConnError> {
         let limit_us = match timeout_s {
             ..=0 => None,
             s => Some(s.max(2).unsigned_abs() as u64 * 1_000_000),
@@ -253,6 +281,7 @@ impl Conn {
             None => Way::new(),
         };
         let mut conn = Self::start_on(&way, conninfo, extra)?;
+        conn.node = node;
         conn.finish_connecting(left)?;
         Ok(conn)
     }
@@ -293,7 +322,7 @@ impl Conn {
         // SAFETY: a new connection, and a function that needs no argument.
         unsafe { pq::PQsetNoticeProcessor(raw, Some(log_notice), core::ptr::null_mut()) };
         let replicates = extra.iter().any(|(key, _)| *key == "replication");
-        let conn = Self { raw, id: new_id(), patience_us: None, replicates };
+        let conn = Self { raw, id: new_id(), patience_us: None, replicates, node: None };
         // SAFETY: `raw` is a connection being made.
         if unsafe { pq::PQstatus(raw) } == pq::ConnStatusType::CONNECTION_BAD {
             return Err(conn.error());
@@ -324,7 +353,7 @@ impl Conn {
             if left == Some(0) {
                 return Err(timed_out());
             }
-            let woken = proc::wait(Some(interest), left);
+            let woken = proc::wait(Some(interest), self.next_look(left)?);
             proc::check_interrupts();
             if !woken.socket {
                 continue;
@@ -335,6 +364,13 @@ impl Conn {
                 Step::Done => return Ok(()),
             }
         }
+    }
+
+    /// How long to wait for the socket, of the time that is `left`.
+    fn next_look(&self, left: Option<u64>) -> Result<Option<u64>, ConnError> {
+        let Some(node) = self.node else { return Ok(left) };
+        refuse_lost(node)?;
+        Ok(Some(left.unwrap_or(LOOK_US).min(LOOK_US)))
     }
 
     fn set_nonblocking(&mut self) -> Result<(), ConnError> {
@@ -416,7 +452,8 @@ impl Conn {
                 let why = format!("no answer within {} s", us / 1_000_000);
                 return Err(ConnError::Connection(why));
             }
-            proc::wait(Some(Interest { fd: self.fd(), read: true, write: !sent }), left);
+            let wait_us = self.next_look(left)?;
+            proc::wait(Some(Interest { fd: self.fd(), read: true, write: !sent }), wait_us);
             proc::check_interrupts();
             self.consume()?;
         }

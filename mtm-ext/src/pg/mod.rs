@@ -26,6 +26,7 @@ pub mod lockwait;
 pub mod memory;
 pub mod name_givers;
 pub mod next_hook;
+pub mod node_sessions;
 pub mod parse;
 pub mod pipe;
 pub mod placeholders;

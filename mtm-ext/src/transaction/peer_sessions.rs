@@ -4,8 +4,8 @@
 use crate::ddl::known_from_library;
 use crate::guc;
 use crate::pg::callbacks::callbacks;
-use crate::pg::conn::{Conn, ConnError};
-use crate::pg::{session, shmem};
+use crate::pg::conn::{Conn, ConnError, refuse_lost};
+use crate::pg::{node_sessions, session, shmem};
 use mtm_core::NodeId;
 
 const PREPARE: &str = "SET search_path = pg_catalog, pg_temp; SET lock_timeout = '10s'; \
@@ -21,8 +21,10 @@ const LEAVE_LAST: [&str; 2] = [
 /// # Errors
 /// When there is no connection, or no place for it.
 pub fn connect(node: NodeId) -> Result<Conn, ConnError> {
+    refuse_lost(node)?;
     let keywords = [("application_name", session::ADMIN), ("client_encoding", "UTF8")];
-    let mut conn = Conn::connect(&shmem::conninfo(node), &keywords, guc::connect_timeout())?;
+    let mut conn =
+        node_sessions::connect(node, &shmem::conninfo(node), &keywords, guc::connect_timeout())?;
     conn.query(PREPARE, &[])?;
     (callbacks().verify_address)(&mut conn, node)?;
     match LEAVE_LAST.iter().try_for_each(|query| conn.query(query, &[]).map(drop)) {

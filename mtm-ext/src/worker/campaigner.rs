@@ -1,7 +1,7 @@
 //! mtm-campaigner: the machine's clock, its durable record, and everything about generations:
 //! heartbeats, campaigns, who is heard, from whom to recover.
 
-use crate::pg::{bgworker, pipe, proc, shmem, sqlrun, wal, xact};
+use crate::pg::{bgworker, node_sessions, pipe, proc, shmem, sqlrun, wal, xact};
 use crate::transaction::wal_records::LogRecord;
 use crate::{cluster, dmq, durable, guc, health, identity, machine};
 use core::num::NonZero;
@@ -228,6 +228,10 @@ impl Campaigner {
         if !closed.is_empty() {
             machine::generation(Generation::Closed { peers: closed, at });
         }
+        let left_out = peers.intersection(shmem::header().left_out_set());
+        node_sessions::note_lost(
+            left_out.iter().filter(|peer| !cluster::is_linked(*peer)).collect(),
+        );
         let connected = cluster::connected();
         // Of what release a node is must be known before it counts as heard.
         let prefer = identity::of_protocol(Protocol::THIRD);

@@ -211,6 +211,7 @@ impl LockManager<'_> {
         let part = &mut self.places[at].tables;
         self.shared.table_locks -= u32::from(part.locker.take().is_some());
         (part.awaits, part.statement) = (None, None);
+        self.places[at].has_lost_locks = false;
     }
 
     /// Whether the process at `at` is a locker.

@@ -1,7 +1,7 @@
 //! Sessions on all nodes, which are asked at the same time.
 
 use crate::pg::conn::{Conn, ConnError, Rows};
-use crate::pg::{bgworker, proc, shmem};
+use crate::pg::{bgworker, node_sessions, proc, shmem};
 use crate::{cluster, guc, machine, report};
 use mtm_core::{Instant, NodeId, NodeSet};
 use pgrx::PgSqlErrorCode;
@@ -38,7 +38,7 @@ impl Sessions {
         let open = |node: NodeId| {
             let keywords = [("application_name", "mtm_check"), ("client_encoding", "UTF8")];
             let conninfo = shmem::conninfo(node);
-            let conn = Conn::connect(&conninfo, &keywords, guc::connect_timeout());
+            let conn = node_sessions::connect(node, &conninfo, &keywords, guc::connect_timeout());
             let conn = conn.unwrap_or_else(|error| fail(&(node, error)));
             Session { node, snapshot: String::new(), conn }
         };

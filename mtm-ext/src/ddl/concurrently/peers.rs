@@ -4,7 +4,7 @@ use super::roles::Roles;
 use crate::pg::callbacks::callbacks;
 use crate::pg::conn::{Answer, Conn, ConnError};
 use crate::pg::proc::{self, Interest};
-use crate::pg::{bgworker, lockwait, session, shmem, sqlrun};
+use crate::pg::{bgworker, lockwait, node_sessions, session, shmem, sqlrun};
 use crate::{guc, report};
 use mtm_core::{Instant, NodeId, NodeSet};
 use mtm_logrep::ddl::{Message, Statement};
@@ -105,7 +105,7 @@ impl Peers {
     fn start(&self, node: NodeId) -> Result<Session, ConnError> {
         let keywords = [("application_name", session::ADMIN)];
         let timeout = guc::connect_timeout();
-        let mut conn = Conn::connect(&shmem::conninfo(node), &keywords, timeout)?;
+        let mut conn = node_sessions::connect(node, &shmem::conninfo(node), &keywords, timeout)?;
         conn.query(PREPARE, &[])?;
         // It counts for the waits there as it does for those here.
         let limit = sqlrun::setting(c"lock_timeout");

@@ -5,7 +5,7 @@ use super::{MAX_BUILD, MAX_CONNINFO, MAX_NAMES, NODES, Pause, Text};
 use crate::counters::Counters;
 use crate::pg::proc::NO_PROC;
 use core::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering};
-use mtm_core::{NodeId, NodeSet};
+use mtm_core::{LocalXid, NodeId, NodeSet};
 use mtm_dmq::holder::Holder;
 use mtm_node::group::Groups;
 use mtm_node::identity::Identity;
@@ -105,6 +105,14 @@ pub struct Header {
     pub joining: AtomicU64,
     /// Configured nodes from whose log this one cannot recover yet.
     pub strangers: AtomicU64,
+    /// Configured nodes that are no members of this node's generation.
+    pub left_out: AtomicU64,
+    /// Those of them that are silent.
+    pub lost: AtomicU64,
+    /// How often this node has returned after it may have been left out.
+    pub returns: AtomicU64,
+    /// The first transaction ID since the last time.
+    pub return_xid: AtomicU64,
     /// Into how many classes the values of sequences are divided.
     pub stride: AtomicU32,
     /// What this node writes for others, 0 before that is known: see [`super::session::writes`].
@@ -205,6 +213,23 @@ impl Header {
     /// Configured nodes from whose log this one cannot recover yet.
     pub fn strangers_set(&self) -> NodeSet {
         NodeSet::from_bits(self.strangers.load(Ordering::Acquire)).unwrap_or_default()
+    }
+
+    /// Whether this transaction has written before this node's last return.
+    pub fn is_before_return(&self, xid: LocalXid) -> bool {
+        xid.0 < self.return_xid.load(Ordering::Acquire)
+    }
+
+    /// Configured nodes that are no members, without a lock.
+    pub fn left_out_set(&self) -> NodeSet {
+        NodeSet::from_bits(self.left_out.load(Ordering::Acquire)).unwrap_or_default()
+    }
+
+    /// Those of them that are silent.
+    pub fn lost_set(&self) -> NodeSet {
+        NodeSet::from_bits(self.lost.load(Ordering::Acquire))
+            .unwrap_or_default()
+            .intersection(self.left_out_set())
     }
 
     /// Nodes that are being added.

@@ -122,6 +122,8 @@ pub struct Backend {
     pub does_step: i32,
     /// The process with this pid works for the cluster, and passes proxies.
     pub of_nodes: i32,
+    /// The process with this pid is a session of that node.
+    pub opened_by: Option<(i32, NodeId)>,
     /// The process with this pid has executed LISTEN.
     pub listens: i32,
     /// The process with this pid, in this database, has been allowed to write messages into the log because everybody was.
@@ -231,6 +233,7 @@ impl Backend {
         awaits_steps: None,
         does_step: 0,
         of_nodes: 0,
+        opened_by: None,
         listens: 0,
         emits: (0, 0),
         admitted: (0, 0),
@@ -431,8 +434,17 @@ impl NodeState {
     /// Frees this process' place, or takes it for a transaction.
     pub fn occupy(&mut self, gid: Option<Gid>) {
         let at = proc::my_procno() as usize;
-        let Backend { under_way, departed, rhythm, listens, emits, of_nodes, changes, .. } =
-            self.backends[at];
+        let Backend {
+            under_way,
+            departed,
+            rhythm,
+            listens,
+            emits,
+            of_nodes,
+            opened_by,
+            changes,
+            ..
+        } = self.backends[at];
         let changes = changes.filter(|_| gid.is_some());
         if under_way && gid.is_none() {
             self.groups.decided(proc::now());
@@ -446,6 +458,7 @@ impl NodeState {
             listens,
             emits,
             of_nodes,
+            opened_by,
             changes,
             ..Backend::FREE
         };

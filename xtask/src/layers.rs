@@ -115,6 +115,9 @@ pub struct Options {
     /// cluster, applications: on one plain server, as a test of the checks themselves.
     #[arg(long)]
     plain: bool,
+    /// cluster: with a fourth node that stands still; for checks that neither change nor stop nodes.
+    #[arg(long, conflicts_with = "plain")]
+    degraded: bool,
     /// isolation: at most so many permutations of each spec.
     #[arg(long, value_name = "N")]
     permutations: Option<std::num::NonZeroUsize>,
@@ -365,6 +368,7 @@ fn plan(options: &Options, filter: Vec<String>) -> Result<Plan> {
         profile: Profile::choose(options.profile)?,
         set: options.set.clone(),
         plain: options.plain,
+        degraded: options.degraded,
         port: options.port,
         clusters: clusters(options).into(),
         reuse: reuse(options),

@@ -14,7 +14,7 @@ checks!("many_rows":
     who_has_used_all_his_places_gives_them_back,
 );
 
-fn table(a: &Arena, name: &str, rows: u32) -> Result<()> {
+pub(super) fn table(a: &Arena, name: &str, rows: u32) -> Result<()> {
     a.run(
         1,
         &format!(

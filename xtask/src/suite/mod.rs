@@ -5,6 +5,7 @@
 //! definitions and all prepared transactions are compared. A check that leaves the cluster unable
 //! to write fails, and the cluster is restarted for the next one.
 
+mod absent_node;
 mod addresses;
 mod advisory;
 mod applied_as;
@@ -338,6 +339,7 @@ const GROUPS: &[&[Check]] = &[
     older_state::CHECKS,
     backups::CHECKS,
     partition::CHECKS,
+    absent_node::CHECKS,
     referee::CHECKS,
     addresses::CHECKS,
     renewal::CHECKS,
@@ -391,6 +393,9 @@ fn on_machine<T>(alone: bool, work: impl FnOnce() -> T) -> T {
 /// behind its own.
 const PORTS: u16 = 300;
 
+/// The checks are written for so many.
+const NODES: usize = 3;
+
 /// How to run the checks.
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -406,6 +411,8 @@ pub struct Plan {
     pub set: Vec<(String, String)>,
     /// Three names for one plain server, to test the checks themselves.
     pub plain: bool,
+    /// The cluster has a fourth node, which stands still while the checks run.
+    pub degraded: bool,
     /// The first port, if it matters.
     pub port: Option<u16>,
     /// So many clusters at the same time, if there are as many groups of checks.
@@ -510,7 +517,11 @@ fn run_in(dir: PathBuf, plan: &Plan) -> Result<Tally> {
     let queue = Mutex::new(groups);
 
     Cluster::clear(&dir)?;
-    let (kind, nodes) = if plan.plain { (Kind::Plain, 1) } else { (Kind::Multimaster, 3) };
+    let (kind, nodes) = if plan.plain {
+        (Kind::Plain, 1)
+    } else {
+        (Kind::Multimaster, NODES + usize::from(plan.degraded))
+    };
     let (port, profile) = (plan.port, plan.profile);
     let order = Order { kind, nodes, dir, port, set: plan.set.clone(), profile };
     let first = Cluster::create(&order)?;
@@ -611,8 +622,20 @@ fn run_group(
     let last = Check::new(group[0].group, "equal_everywhere", compare::everything);
     for check in group.iter().copied().chain([&last]) {
         let alone = ALONE.contains(&check.full_name().as_str());
+        let absent = if std::ptr::eq(check, &raw const last) {
+            None
+        } else {
+            absent_node::take_fourth(arena)?
+        };
         let result = on_machine(alone, || run_check(arena, check));
         let passed = result.is_ok();
+        if let Some(absent) = absent {
+            arena.cluster.nodes.push(absent.clone());
+            if !passed || group.last().is_some_and(|end| std::ptr::eq(*end, check)) {
+                absent.thaw();
+                failover::all_online(arena)?;
+            }
+        }
         match (result, known_gap(check)) {
             (Ok(()), None) => tally.passed += 1,
             (Err(why), None) => tally.fail(format!("check {}\n{why}", check.full_name())),

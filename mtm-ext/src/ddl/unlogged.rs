@@ -190,7 +190,8 @@ pub(super) fn gather(table: pg_sys::Oid) {
             ),
         }
     }
-    if !moved && !taken.is_empty() {
+    // Without a vote the comparison might fail first in a replay, and keep that node out.
+    if !moved && taken.iter().any(|(node, _)| shmem::other_members().contains(*node)) {
         compare(table, &name, &taken);
     }
 }

@@ -55,6 +55,7 @@ pub(super) fn is_possible() -> bool {
 
 /// As [`commit::decide`], perhaps with others.
 pub(super) fn decide(xid: LocalXid) -> Lsn {
+    super::lost_locks::commit(xid);
     commit::make_ready();
     let locked = prepared_by_crash::tables().and_then(|tables| Locked::new(&tables));
     HAS_ARRIVED.set(true);

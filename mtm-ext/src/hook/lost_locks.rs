@@ -21,7 +21,7 @@ pub(super) fn statement(about: &dyn Fn() -> About) {
     }
 }
 
-/// An ERROR before it is announced. Of a group this is the oldest transaction.
+/// An ERROR before it is announced, or joins a group. From then on the leader answers for all, as the oldest.
 pub(super) fn commit(xid: LocalXid) {
     if shmem::header().is_before_return(xid) || are_lost() {
         refuse();
@@ -30,9 +30,7 @@ pub(super) fn commit(xid: LocalXid) {
 
 fn are_lost() -> bool {
     let returns = shmem::header().returns.load(Ordering::Acquire);
-    // A subscription begins anew at its commit; an ERROR might disable it.
     let are_lost = returns != RETURNS.get()
-        && !xact::is_subscriber()
         && shmem::row_locks(|locks| locks.has_lost_locks(proc::my_procno() as usize));
     if !are_lost {
         RETURNS.set(returns);
@@ -41,7 +39,9 @@ fn are_lost() -> bool {
 }
 
 fn refuse() -> ! {
-    report::error(
+    // An ERROR might disable a subscription.
+    let raise = if xact::is_subscriber() { report::fatal } else { report::error };
+    raise(
         PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
         "could not serialize access: this node was away while the transaction had locks",
         "Transactions of other nodes may have had them meanwhile.",

@@ -197,11 +197,13 @@ unsafe extern "C-unwind" fn counts_with_oid(node: *mut pg_sys::Node, none: *mut 
     unsafe {
         let is_cast = match node.as_ref().map(|node| node.type_) {
             Some(NodeTag::T_FuncExpr) => {
-                (*node.cast::<pg_sys::FuncExpr>()).funcid == pg_sys::F_INT8_OID
+                let call = &*node.cast::<pg_sys::FuncExpr>();
+                call.funcid == pg_sys::F_INT8_OID
+                    && is_local_oid((*(*call.args).elements).ptr_value.cast())
             }
             Some(NodeTag::T_RelabelType) => {
                 let cast = &*node.cast::<pg_sys::RelabelType>();
-                cast.resulttype == pg_sys::INT4OID && is_oid(cast.arg)
+                cast.resulttype == pg_sys::INT4OID && is_local_oid(cast.arg)
             }
             _ => false,
         };
@@ -209,10 +211,21 @@ unsafe extern "C-unwind" fn counts_with_oid(node: *mut pg_sys::Node, none: *mut 
     }
 }
 
+/// Whether it gives an OID that may differ between nodes, as those of the server's own objects do not.
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn is_oid(expression: *mut pg_sys::Expr) -> bool {
-    // SAFETY: an analysed expression.
-    matches!(unsafe { pg_sys::exprType(expression.cast()) }, pg_sys::OIDOID | pg_sys::REGCLASSOID)
+unsafe extern "C-unwind" fn is_local_oid(expression: *mut pg_sys::Expr) -> bool {
+    // SAFETY: an analysed expression, read as what its tag says.
+    unsafe {
+        let mut inner = expression;
+        while (*inner).type_ == NodeTag::T_RelabelType {
+            inner = (*inner.cast::<pg_sys::RelabelType>()).arg;
+        }
+        let is_built_in = (*inner).type_ == NodeTag::T_Const
+            && (*inner.cast::<pg_sys::Const>()).constvalue.value()
+                < pg_sys::FirstGenbkiObjectId as usize;
+        !is_built_in
+            && matches!(pg_sys::exprType(expression.cast()), pg_sys::OIDOID | pg_sys::REGCLASSOID)
+    }
 }
 
 #[pgrx::pg_guard]

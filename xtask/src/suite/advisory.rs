@@ -470,6 +470,7 @@ fn an_oid_as_the_key_gets_a_warning(a: &Arena) -> Result<()> {
         ("'adv_jobs'::regclass::oid::bigint << 32 | id", 1),
         ("hashtext(tableoid::regclass::text), id", 0),
         ("(SELECT 1), id", 0),
+        ("'pg_namespace'::regclass::int8", 0),
     ] {
         let session = a.on(1)?;
         session

@@ -175,6 +175,8 @@ pub struct Plan {
     /// Readers wait for commits, and clients do not (specs/adr/0123). Only from seed 30,000,000 on, and
     /// where no node is of an older release.
     pub readers_wait: bool,
+    /// A minority is lost as the cluster heals. Only from seed 60,000,000 on.
+    pub minority: bool,
     /// A rule broken on purpose.
     pub planted: Option<Planted>,
     /// Messages and streams.
@@ -210,7 +212,7 @@ const OLDER_FROM: u64 = 10_000_000;
 /// See [`Plan::readers_wait`].
 pub(crate) const READERS_FROM: u64 = 30_000_000;
 
-/// See [`Plan::loses_a_minority`].
+/// See [`Plan::minority`].
 const MINORITY_FROM: u64 = 60_000_000;
 
 /// What kind of trouble a history is biased to; plain chance reaches some rules too rarely.
@@ -288,7 +290,7 @@ impl Plan {
     /// Whether a bare majority must work before all nodes return. Not where nodes are added: until each has met a
     /// clone, the cluster tolerates less (specs/adr/0112).
     pub(crate) const fn loses_a_minority(&self) -> bool {
-        self.seed >= MINORITY_FROM && self.changes.is_empty()
+        self.minority && self.changes.is_empty()
     }
 
     /// Nodes do not find out at the same moment that all of them know what a straggler is.
@@ -318,6 +320,7 @@ impl Plan {
             stragglers: seed >= STRAGGLERS_FROM,
             older: older(seed, shape),
             readers_wait: seed >= READERS_FROM && older(seed, shape).is_empty(),
+            minority: seed >= MINORITY_FROM,
             planted: None,
             latency: Slowness::new(&mut rng, 500_000),
             disk: Slowness::new(&mut rng, 100_000),

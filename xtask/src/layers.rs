@@ -48,7 +48,8 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 25] = [
+const ON_NEWEST: [&str; 26] = [
+    "receiver_terminated_within",
     "last_values::",
     "commit::",
     "schema::",

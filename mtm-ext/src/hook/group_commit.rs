@@ -176,6 +176,7 @@ fn wait(us: u64) {
     if !proc::wait_committed(us) {
         // An ordinary exit would write that the transaction is rolled back, beside the leader's
         // record that it is committed.
+        xact::hold_interrupts();
         pgrx::log!(
             "multimaster: ends, as the postmaster is gone while another process commits this transaction"
         );

@@ -21,6 +21,7 @@ pub mod flag;
 pub mod held_answer;
 pub mod index_state;
 pub mod inheritance;
+mod interrupts;
 pub mod lock_queue;
 pub mod lockwait;
 pub mod memory;

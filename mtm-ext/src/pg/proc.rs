@@ -207,7 +207,7 @@ pub fn wait_committed(timeout_us: u64) -> bool {
 pub(super) fn serve_server() {
     // SAFETY: flags that signal handlers set. Between two looks at a latch no file of a table is in use and
     // nothing of shared memory is held, so this process may close its files and describe its memory.
-    unsafe {
+    super::interrupts::without_interrupts(|| unsafe {
         if (&raw const pg_sys::ProcSignalBarrierPending).read_volatile() != 0 {
             pg_sys::ProcessProcSignalBarrier();
         }
@@ -221,7 +221,7 @@ pub(super) fn serve_server() {
             (&raw mut pg_sys::ClientConnectionLost).write_volatile(1);
             (&raw mut pg_sys::InterruptPending).write_volatile(1);
         }
-    }
+    });
 }
 
 /// Ends this process as the server ends its processes in an emergency: nothing is cleaned up, and

@@ -1,7 +1,7 @@
 //! Ending prepared transactions whose outcome is decided.
 
 use crate::pg::shmem::{self, NodeState};
-use crate::pg::{bgworker, proc};
+use crate::pg::{bgworker, proc, xact};
 use crate::{machine, user_two_phase};
 use core::sync::atomic::Ordering;
 use mtm_core::Gid;
@@ -120,7 +120,7 @@ pub fn wake_other(gid: &Gid) {
 
 /// COMMIT PREPARED or ROLLBACK PREPARED, durably, and what follows from it.
 pub fn end(gid: &Gid, commit: bool) {
-    user_two_phase::carry_out(gid, commit);
+    xact::without_interrupts(|| user_two_phase::carry_out(gid, commit));
     machine::feed_after(Input::Finished(*gid), |state| {
         state.notes.remove(gid);
         state.end_operation(gid, if commit { Decree::Commit } else { Decree::Abort });

@@ -88,8 +88,8 @@ pub fn turn() {
         let waits = proc::now().since(since) < PATIENCE_US;
         match shmem::node(|state| look(state, &gid, waits)) {
             Turn::Wait => {}
-            Turn::End(commit) => end(&gid, commit),
-            Turn::Prepare if can_prepare(gid) => prepare(&gid),
+            Turn::End(commit) => carry_out(|| end(&gid, commit)),
+            Turn::Prepare if can_prepare(gid) => hand_over(&gid),
             Turn::Prepare => {}
         }
     }
@@ -114,7 +114,7 @@ pub fn leave_nothing() {
     if let Some((gid, _)) = KEPT.get() {
         // If that does not help, only a restart keeps the promise.
         xact::await_lock_places(xact::transfer_fast_path_locks);
-        prepare(&gid);
+        hand_over(&gid);
     }
     note_durable(true);
 }
@@ -180,8 +180,13 @@ fn look(state: &mut NodeState, gid: &Gid, waits: bool) -> Turn {
     if waits && state.node().is_some_and(same) { Turn::Wait } else { Turn::Prepare }
 }
 
-fn end(gid: &Gid, commit: bool) {
+/// Ends or prepares what is kept. A process that was terminated in between would roll it back unnoticed.
+fn carry_out(work: impl FnOnce()) {
     KEPT.set(None);
+    xact::without_interrupts(work);
+}
+
+fn end(gid: &Gid, commit: bool) {
     let notifications = NOTIFICATIONS.take();
     if !commit {
         close(gid);
@@ -224,8 +229,13 @@ fn close(gid: &Gid) {
 }
 
 /// Prepares it in earnest, for whoever hears the outcome.
+fn hand_over(gid: &Gid) {
+    carry_out(|| prepare(gid));
+    // It may have been decided meanwhile.
+    finish_prepared::unless_taken(gid);
+}
+
 fn prepare(gid: &Gid) {
-    KEPT.set(None);
     commit_record::mark_origin(Lsn(0));
     let prepared = bgworker::catching(AssertUnwindSafe(|| prepared::prepare(gid.to_string())));
     commit_record::unmark_commit_record();
@@ -249,8 +259,6 @@ fn prepare(gid: &Gid) {
             note.open = 0;
         }
     });
-    // It may have been decided meanwhile.
-    finish_prepared::unless_taken(gid);
 }
 
 /// Notes as finished what has become durable; makes it so, and lets its origin hear of it, when that is due.
@@ -285,6 +293,8 @@ fn note_durable(now: bool) {
 /// At the process' end. A promise that was given is kept: if nobody is left to keep it, the server
 /// starts again and finds it in its log.
 pub fn at_exit() {
+    // The server rolls back next. Since 16 it then notes how far the session's origin has come, which ours have not.
+    commit_record::unmark_commit_record();
     if let Some((gid, _)) = KEPT.get() {
         if !proc::postmaster_is_alive() {
             // An ordinary exit would roll it back, and others would get its rows.

@@ -139,7 +139,7 @@ fn make_way_for(replayer: proc::ProcNo, since: Instant, replayers: &[proc::ProcN
 
 /// Rolls back a prepared transaction without any outcome: this node lacks it from now on.
 pub fn drop_prepared(gid: &Gid) {
-    user_two_phase::carry_out(gid, false);
+    xact::without_interrupts(|| user_two_phase::carry_out(gid, false));
     let mut waits = proc::NO_PROC;
     machine::feed_after(Input::RecoveryDone(*gid), |state| {
         waits = state.notes.get_mut(gid).map_or(proc::NO_PROC, |note| note.worker);

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 checks!("early":
     nothing_acknowledged_is_lost,
     no_group_is_lost,
+    no_line_of_the_log_lets_a_cancel_in,
     late_where_a_crash_would_do_harm,
     the_last_node_commits_its_own,
     the_last_node_has_what_others_acknowledged,
@@ -377,4 +378,34 @@ fn vacuum_finds_the_last_commit(a: &Arena) -> Result<()> {
     own.cluster.destroy()?;
     ensure!(found >= 6, "VACUUM has marked {found} of 10 tables");
     Ok(())
+}
+
+/// The server looks at interrupts after each one, also when others have been told of the commit.
+fn no_line_of_the_log_lets_a_cancel_in(a: &Arena) -> Result<()> {
+    use nix::sys::signal::{Signal, kill};
+    super::row_waits::table(a, "e_told")?;
+    let (writer, holder, origin) = (a.by_votes(1)?, a.by_votes(3)?, admin(a, 1)?);
+    let (pid, peer) = (writer.backend()?, admin(a, 3)?);
+    holder.run("BEGIN; SELECT FROM e_told FOR UPDATE")?;
+    let (written, signalled) = Arena::both(
+        || writer.run("UPDATE e_told SET v = 1"),
+        || -> Result<()> {
+            let holder = holder;
+            let waits = || Ok(peer.run("SELECT FROM pg_locks WHERE NOT granted")?.pop());
+            until("node 3 waits for the rows", GO_ON_WITHIN, waits)?;
+            super::cut::stop_at_rest(a, 1, [pid])?;
+            drop(holder);
+            let decided =
+                "SELECT FROM mtm.unfinished() u WHERE u::text ~ 'votes' HAVING count(*) = 0";
+            let signals =
+                format!("SELECT pg_log_backend_memory_contexts({pid}), pg_cancel_backend({pid})");
+            let sent = until("it is decided", GO_ON_WITHIN, || Ok(origin.run(decided)?.pop()))
+                .and_then(|_| Ok(origin.run(&signals)?));
+            kill(nix::unistd::Pid::from_raw(pid), Signal::SIGCONT)?;
+            sent.map(drop)
+        },
+    );
+    signalled?;
+    written?;
+    a.expect("SELECT sum(v) FROM e_told", "10")
 }

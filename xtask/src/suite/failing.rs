@@ -25,6 +25,7 @@ checks!("failing":
     row_too_many_in_german,
     state_file_unwritable,
     workers_terminated,
+    receiver_terminated_within_a_transaction,
     a_worker_ends_before_its_task,
     no_place_for_a_peer,
     receiver_terminated_in_recovery,
@@ -390,6 +391,33 @@ fn workers_terminated(a: &Arena) -> Result<()> {
     }
     ensure!(crashes(a)? == before, "the server was restarted");
     Ok(())
+}
+
+/// From version 16 on a rollback looks at the session's replication origin.
+fn receiver_terminated_within_a_transaction(a: &Arena) -> Result<()> {
+    let indexes = "CREATE INDEX ON x_midway USING gin(v) WITH (fastupdate = off);".repeat(30);
+    a.run(1, &format!("CREATE TABLE x_midway(id serial PRIMARY KEY, v tsvector); {indexes}"))?;
+    let insert = "INSERT INTO x_midway(v) SELECT string_agg(g::text, ' ')::tsvector
+                    FROM generate_series(1, 500) g";
+    let end = "SELECT count(pg_terminate_backend(pid, 20000)) FROM pg_stat_activity
+                WHERE backend_type = 'mtm-logrep-receiver' AND backend_xid IS NOT NULL";
+    let (writer, admin) = (a.on(1)?, admin(a, 2)?);
+    let crashes = || said_since(a.cluster.node(2)?, 0, "terminated by signal");
+    let before = crashes()?;
+    until("the receiver is met at work", GO_ON_WITHIN, || {
+        std::thread::scope(|scope| {
+            let client = scope.spawn(|| writer.run(insert));
+            while !client.is_finished() {
+                if !admin.one(end).is_ok_and(|ended| ended == "0") {
+                    return Ok(Some(()));
+                }
+            }
+            Ok(None)
+        })
+    })?;
+    all_are_online(a)?;
+    ensure!(crashes()? == before, "the server has crashed");
+    a.run(1, "DROP TABLE x_midway").map(drop)
 }
 
 /// What it was given and never saw somebody must answer: its origin would wait for ever.

@@ -10,12 +10,12 @@ use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
-checks!("lock_table": full_after_the_promise);
+checks!("lock_table": full_after_the_promise, terminated_after_the_decision);
 
 const WITHIN: Duration = Duration::from_secs(20);
 
 /// Takes all places of a node's table but so many.
-fn fill(a: &Arena, node: usize, free: usize) -> Result<Session> {
+pub(super) fn fill(a: &Arena, node: usize, free: usize) -> Result<Session> {
     let session = a.on(node)?;
     session.run("SET multimaster.advisory_locks = off")?;
     let unlock = format!("SELECT pg_advisory_unlock(g) FROM generate_series(1, {free}) g");
@@ -69,5 +69,32 @@ fn full_after_the_promise(a: &Arena) -> Result<()> {
         own.expect("SELECT v FROM lt_rows", &committed.to_string())?;
     }
     ensure!(said_since(own.cluster.node(2)?, 0, "PANIC")? == 0, "node 2 has restarted");
+    own.cluster.destroy()
+}
+
+/// Who waits for a place for notifications commits the rows before he goes.
+fn terminated_after_the_decision(a: &Arena) -> Result<()> {
+    const WRITE: &str = "UPDATE lt_ended SET v = v + 1 WHERE id = 1; NOTIFY lt";
+    let own = Arena::new(a.cluster.another("locks", &[("autovacuum", "off")])?);
+    super::row_waits::table(&own, "lt_ended")?;
+    let (writer, admin, node) = (own.by_votes(1)?, own.on(2)?, own.cluster.node(2)?);
+    writer.run(WRITE)?;
+    let appliers = "SELECT array_agg(pid) FROM pg_stat_activity WHERE backend_type ~ 'receiver'";
+    let end = format!("SELECT pg_terminate_backend(unnest('{}'::int[]))", admin.one(appliers)?);
+    let filler = fill(&own, 2, 1)?;
+    let says = |words| until(words, WITHIN, || Ok((said_since(node, 0, words)? > 0).then_some(())));
+    let (written, ended) = Arena::both(
+        || writer.run(WRITE),
+        || -> Result<()> {
+            let _filler = filler;
+            says("table of locks is full")?;
+            admin.run(&end)?;
+            says("notifications are lost")
+        },
+    );
+    ended?;
+    written?;
+    all_are_online(&own)?;
+    own.expect("SELECT sum(v) FROM lt_ended", "2")?;
     own.cluster.destroy()
 }

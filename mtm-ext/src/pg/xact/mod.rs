@@ -7,6 +7,7 @@ mod lock_table;
 mod locks;
 mod process;
 
+pub use super::interrupts::{hold_interrupts, resume_interrupts, without_interrupts};
 pub use catalogs::free_catalogs;
 pub use checks::{
     check_left_behind, check_notifications, check_preparable, check_queue, check_serializable,
@@ -15,9 +16,9 @@ pub use checks::{
 pub use gate::{close_gate, pass_gate, pass_gate_of_roles};
 pub use lock_table::{await_lock_places, say_lock_table_is_full, transfer_fast_path_locks};
 pub use locks::{
-    exclusively_locked_relations, has_row_lock, holds_advisory_locks, is_trying_a_row, lock_again,
-    lock_definitions_again, objects_locked_by, rewrites_catalogs, row_locked_relations,
-    row_shared_relations, times_row_locked, try_lock_for_reading,
+    exclusively_locked_relations, has_row_lock, holds_advisory_locks,
+    is_trying_a_row, lock_again, lock_definitions_again, objects_locked_by, rewrites_catalogs,
+    row_locked_relations, row_shared_relations, times_row_locked, try_lock_for_reading,
 };
 pub use process::{
     READER, application_name, is_application, is_applying, is_autovacuum, is_ordinary_process,
@@ -56,18 +57,6 @@ pub fn in_sound_block() -> bool {
 pub fn nest_level() -> i32 {
     // SAFETY: reads the state of this process' transaction.
     unsafe { pg_sys::GetCurrentTransactionNestLevel() }
-}
-
-/// From here on no interrupt is handled, until [`resume_interrupts`].
-pub fn hold_interrupts() {
-    // SAFETY: a counter of this process. An ERROR resets it.
-    unsafe { pg_sys::InterruptHoldoffCount += 1 }
-}
-
-/// Ends what [`hold_interrupts`] began.
-pub fn resume_interrupts() {
-    // SAFETY: as above.
-    unsafe { pg_sys::InterruptHoldoffCount = pg_sys::InterruptHoldoffCount.saturating_sub(1) }
 }
 
 /// The transaction's committed subtransactions.

@@ -171,14 +171,23 @@ pub(super) fn with_rewrites<R>(work: impl FnOnce(&mut [&mut Rewrites]) -> R) -> 
 
 /// Takes from the running statements those of their invalid indexes that are not so any more.
 pub(super) fn take_rebuilt(is_valid: impl Fn(&Name) -> bool) -> Vec<Name> {
+    let mut rebuilt = Vec::new();
+    each_invalid(|list| rebuilt.extend_from_slice(list));
+    // The process may end in there, and its rollback needs the stack.
+    rebuilt.retain(is_valid);
+    each_invalid(|list| list.retain(|name| !rebuilt.contains(name)));
+    rebuilt
+}
+
+fn each_invalid(work: impl FnMut(&mut Vec<Name>)) {
     RUNNING.with_borrow_mut(|all| {
         let lists = all.iter_mut().filter_map(|entry| match entry.running.captured.as_mut()? {
             Captured::Repaired(invalid) => Some(invalid),
             Captured::Maintained(before) => Some(&mut before.invalid),
             _ => None,
         });
-        lists.flat_map(|list| list.extract_if(.., |name| is_valid(name))).collect()
-    })
+        lists.for_each(work);
+    });
 }
 
 /// The table of the `CLUSTER ... USING` that is running.

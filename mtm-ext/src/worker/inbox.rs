@@ -104,11 +104,10 @@ pub fn reply(node: NodeId, message: &[u8]) -> bool {
 
 /// Sends what was put on this process' own connection.
 pub fn send_replies() {
-    PIPE.with_borrow_mut(|pipe| {
-        if let Some(pipe) = pipe {
-            pipe.replies.drain(pipe::send);
-        }
-    });
+    // The process may end while it sends, and `end_pipe` needs the pipe.
+    if let Some(bytes) = PIPE.with_borrow_mut(|pipe| pipe.as_mut()?.replies.drain(<[u8]>::to_vec)) {
+        pipe::send(&bytes);
+    }
 }
 
 /// Has decided transactions ended: a single one at once and here, which saves waking its worker;

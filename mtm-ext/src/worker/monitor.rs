@@ -3,7 +3,7 @@
 
 use crate::guc;
 use crate::pg::bgworker::{self, Handle, Kind};
-use crate::pg::{pipe, proc, shmem};
+use crate::pg::{pipe, proc, shmem, xact};
 use crate::plugin::slot_limits::Watch;
 use core::cell::RefCell;
 use core::sync::atomic::{AtomicU32, Ordering};
@@ -45,7 +45,8 @@ fn watch() {
             proc::wait(None, Some(LOOK_US));
             continue;
         }
-        let wait_us = CHILDREN.with_borrow_mut(supervise);
+        // `end_children` needs them.
+        let wait_us = xact::without_interrupts(|| CHILDREN.with_borrow_mut(supervise));
         // The postmaster tells only processes with a database of their workers' ends.
         proc::wait(None, Some(wait_us.unwrap_or(LOOK_US).min(LOOK_US)));
     }

@@ -3,7 +3,7 @@
 //! needs there, `statement_timeout` from the statement's begin.
 
 use crate::pg::shmem::Backend;
-use crate::pg::{lockwait, timeouts};
+use crate::pg::{lockwait, proc, timeouts};
 use mtm_core::{Gid, NodeId};
 use pgrx::{PgSqlErrorCode, ereport};
 
@@ -21,16 +21,19 @@ pub(super) enum Expired {
 
 /// How long a transaction waits for a lock elsewhere while an index build waits for it here.
 const INDEX_BUILD_US: u64 = 2_000_000;
+/// A node that still waits says so again within this time.
+const STILL_WAITS_US: u64 = 500_000;
 
 /// Whether the wait of this process has lasted for too long.
 pub(super) fn expired(place: &Backend) -> Option<Expired> {
     let by_lock = place.lock_wait.zip(timeouts::lock_us());
-    if let Some(((node, waited_us), limit_us)) = by_lock
+    if let Some(((node, waited_us, _), limit_us)) = by_lock
         && waited_us >= limit_us
     {
         return Some(Expired::Lock(node));
     }
-    if let Some((node, waited_us)) = place.lock_wait
+    if let Some((node, waited_us, said)) = place.lock_wait
+        && proc::now().since(said) < STILL_WAITS_US
         && waited_us >= INDEX_BUILD_US
         && lockwait::is_outwaited()
     {

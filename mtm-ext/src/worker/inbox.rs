@@ -177,7 +177,7 @@ pub fn take(from: NodeId, message: &Wire<'_>) {
         Wire::LockWait(gid, us) => {
             let waits = shmem::node(|state| {
                 let (procno, backend) = state.backend_of(gid)?;
-                backend.lock_wait = Some((from, *us));
+                backend.lock_wait = Some((from, *us, proc::now()));
                 Some(procno)
             });
             waits.into_iter().for_each(proc::wake);

@@ -111,8 +111,8 @@ pub struct Backend {
     pub obstacle: Option<Obstacle>,
     /// Wants to be woken when the node's state changes.
     pub waits: bool,
-    /// A node that waits for a lock to apply it, and for how many microseconds it does.
-    pub lock_wait: Option<(NodeId, u64)>,
+    /// A node that waits for a lock to apply it, for how many microseconds it does, and when it has said so.
+    pub lock_wait: Option<(NodeId, u64, Instant)>,
     /// The process with this pid waits for users of tables before a schema change of another node.
     pub outwaits: i32,
     /// The process with this pid waits, since then, until other nodes have done their part of a statement

@@ -74,6 +74,7 @@ pub fn begins() -> Option<LocalXid> {
         subscription_progress::release();
         return None;
     };
+    crate::ddl::lock_holders::renew_lost_locks();
     if group_record::has_subscribers() {
         // They get commits in the order of this log, and its client may know of one that is only promised here.
         super::readers::await_promised(Reach::ALL, &mut || (), None);

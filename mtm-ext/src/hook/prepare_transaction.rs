@@ -86,6 +86,7 @@ pub fn pre_prepare() {
             "transaction identifier is too long"
         );
     };
+    crate::ddl::lock_holders::renew_lost_locks();
     xact::check_preparable();
     xact::free_catalogs();
     if let Operation::Prepare(name) = work.operation {

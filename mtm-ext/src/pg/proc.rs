@@ -159,10 +159,10 @@ pub fn wait_for_lock(what: Locked, timeout_us: u64) {
 }
 
 /// Waits for this process' latch, a socket or `timeout_us`, for others to see as a wait for a table.
-pub fn wait_for_table(interest: Interest, timeout_us: u64) {
+pub fn wait_for_table(interest: Option<Interest>, timeout_us: u64) {
     wait_as(
         pg_sys::PG_WAIT_LOCK | pg_sys::LockTagType::LOCKTAG_RELATION,
-        Some(interest),
+        interest,
         Some(timeout_us),
     );
 }

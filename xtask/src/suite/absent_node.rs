@@ -33,7 +33,7 @@ pub(super) fn take_fourth(a: &mut Arena) -> Result<Option<Server>> {
 }
 
 /// Node 3 stands still meanwhile, with its connections open.
-fn frozen(a: &Arena, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
+pub(super) fn frozen(a: &Arena, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
     a.cluster.node(3)?.freeze();
     let outcome = meanwhile();
     a.cluster.node(3)?.thaw();

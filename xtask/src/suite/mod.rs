@@ -67,6 +67,7 @@ mod local;
 mod local_waits;
 mod lock_table;
 mod log_messages;
+mod lost_proxies;
 mod maintenance;
 mod many_rows;
 mod mix_ups;
@@ -340,6 +341,7 @@ const GROUPS: &[&[Check]] = &[
     backups::CHECKS,
     partition::CHECKS,
     absent_node::CHECKS,
+    lost_proxies::CHECKS,
     referee::CHECKS,
     addresses::CHECKS,
     renewal::CHECKS,

@@ -77,7 +77,7 @@ unsafe fn await_dependents(stmt: *const pg_sys::Node) -> bool {
     if targets.is_empty() {
         return false;
     }
-    locker::lock(targets, Policy::Wait);
+    locker::lock(targets, Policy::Wait, locker::Need::Change);
     // What they have made may go with it.
     new_names::await_schema_changes();
     true

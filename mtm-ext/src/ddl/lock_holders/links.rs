@@ -1,4 +1,4 @@
-//! A locker's connections to its proxies. Without one the rules for conflicts have to do on that node.
+//! A locker's connections to its proxies.
 
 use super::orders::{Answer, Order};
 use super::sessions::{self, IDLE_US};
@@ -6,6 +6,7 @@ use crate::pg::conn::{Conn, ConnError, CopyIn};
 use crate::pg::proc::{self, Interest};
 use crate::pg::shmem;
 use mtm_core::{Instant, NodeId, NodeSet};
+use std::collections::BTreeMap;
 
 /// A proxy's commits write nothing that anybody needs.
 const PREPARE: &str = concat!(
@@ -18,6 +19,8 @@ pub(super) struct Link {
     /// See [`shmem::way`].
     way: u32,
     conn: Conn,
+    /// The number of the first statement whose orders it has got.
+    since: u64,
     /// How many answers are still to come.
     open: usize,
     last: Answer,
@@ -30,6 +33,8 @@ pub(super) struct Links {
     all: Vec<Link>,
     /// Since when no proxy has a lock.
     idle: Option<Instant>,
+    /// Why there is none to these nodes, as far as the running statement has found out.
+    failures: BTreeMap<NodeId, ConnError>,
 }
 
 impl Links {
@@ -39,12 +44,27 @@ impl Links {
             let is_recent = proc::now().since(since) < IDLE_US;
             self.all.retain(|link| is_recent && link.way == shmem::way(link.node));
         }
-        self.all.retain_mut(|link| members.contains(link.node) && link.look().is_ok());
-        self.all.iter().fold(members, |missing, link| missing.without(link.node))
+        self.failures.clear();
+        self.lacking(members, u64::MAX)
     }
 
-    pub(super) fn add(&mut self, link: Link) {
-        self.all.push(link);
+    /// The members on which no proxy has been since the statement with this number.
+    pub(super) fn lacking(&mut self, members: NodeSet, number: u64) -> NodeSet {
+        self.all.retain_mut(|link| members.contains(link.node) && link.look().is_ok());
+        let old = self.all.iter().filter(|link| link.since <= number);
+        old.fold(members, |lacking, link| lacking.without(link.node))
+    }
+
+    pub(super) fn add(&mut self, node: NodeId, link: Result<Link, ConnError>) {
+        match link {
+            Ok(link) => self.all.push(link),
+            Err(error) => _ = self.failures.insert(node, error),
+        }
+    }
+
+    /// Why a node is [lacking](Self::lacking).
+    pub(super) fn failure(&mut self, node: NodeId) -> ConnError {
+        self.failures.remove(&node).unwrap_or_else(broken)
     }
 
     /// The proxies have no locks any more, and end by themselves if that stays so.
@@ -66,7 +86,9 @@ impl Links {
     /// it.
     pub(super) fn next(&mut self, members: NodeSet) -> Option<(NodeId, Interest)> {
         self.all.retain_mut(|link| {
-            members.contains(link.node) && (link.open == 0 || link.look().is_ok())
+            let node = link.node;
+            let note = |error| self.failures.insert(node, error);
+            members.contains(node) && (link.open == 0 || link.look().map_err(note).is_ok())
         });
         let link = self.all.iter().find(|link| link.open > 0)?;
         Some((link.node, Interest { fd: link.conn.fd(), read: true, write: !link.is_sent }))
@@ -87,7 +109,6 @@ impl Links {
 
 impl Link {
     fn look(&mut self) -> Result<(), ConnError> {
-        let broken = || ConnError::Connection("the proxy has ended".to_owned());
         self.is_sent = self.conn.flush()?;
         self.conn.consume()?;
         loop {
@@ -105,10 +126,14 @@ impl Link {
     }
 }
 
-/// Starts a proxy on another node.
-pub(super) fn connect(node: NodeId) -> Result<Link, ConnError> {
+fn broken() -> ConnError {
+    ConnError::Connection("the proxy has ended".to_owned())
+}
+
+/// Starts a proxy on another node, for the statement with the number `since` and later ones.
+pub(super) fn connect(node: NodeId, since: u64) -> Result<Link, ConnError> {
     let way = shmem::way(node);
     let mut conn = sessions::connect(node, PREPARE)?;
     conn.start_copy("CALL pg_temp.mtm_lock_proxy()")?;
-    Ok(Link { node, way, conn, open: 0, last: Answer::Done, is_sent: true })
+    Ok(Link { node, way, conn, since, open: 0, last: Answer::Done, is_sent: true })
 }

@@ -8,12 +8,13 @@ use super::links::{self, Links};
 use super::orders::{Answer, Kind, Lock, MOST_TABLES, Order};
 use super::table_names::Place;
 use super::targets::Target;
+use super::unreached::Unreached;
 use super::{expire, serves};
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::{lockwait, proc, shmem, timeouts};
 use crate::report;
 use core::cell::{Cell, RefCell};
-use mtm_core::{Gid, Instant};
+use mtm_core::{Gid, Instant, NodeId};
 use mtm_node::lock_manager::{Awaiting, Locker, Purpose, Row, Strength, Used};
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys;
@@ -29,6 +30,19 @@ struct Statement {
     number: u64,
     part: pg_sys::SubTransactionId,
     objects: Vec<Object>,
+    /// What it has locked for [`Need::Exclusion`].
+    relied_on: Vec<Target>,
+}
+
+/// What locks are taken for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    /// A schema change, which takes them again where it is applied. Without a proxy the votes decide.
+    Change,
+    /// `LOCK TABLE`, of which the votes know nothing: every member must have a proxy.
+    Exclusion,
+    /// The same again before the commit, since a member has been without one.
+    Renewal,
 }
 
 thread_local! {
@@ -61,14 +75,14 @@ pub(super) fn is_on() -> bool {
 }
 
 /// Locks these on the other nodes. An ERROR if that cannot be, as the server's own.
-pub(super) fn lock(mut targets: Vec<Target>, policy: Policy) {
-    targets.retain(|target| !is_held(target));
+pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
+    targets.retain(|target| need == Need::Renewal || !is_held(target));
     if targets.is_empty() {
         return;
     }
     let places: Vec<_> = targets.iter().map(|target| (target.place.clone(), target.kind)).collect();
     let used = used(&targets);
-    let mut since_waits = None;
+    let (mut since_waits, mut unreached) = (None, Unreached::default());
     LOCKS.set(true);
     loop {
         let (had, number) = ((callbacks().rows_locked)(), NUMBER.get() + 1);
@@ -76,13 +90,9 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy) {
         // SAFETY: reads the state of this process' transaction.
         let part = unsafe { pg_sys::GetCurrentSubTransactionId() };
         let objects = targets.iter().map(|target| target.object).collect();
-        STATEMENTS.with_borrow_mut(|all| all.push(Statement { number, part, objects }));
+        let relied_on = if need == Need::Exclusion { targets.clone() } else { Vec::new() };
+        STATEMENTS.with_borrow_mut(|all| all.push(Statement { number, part, objects, relied_on }));
         let members = shmem::other_members();
-        for node in LINKS.with_borrow_mut(|links| links.missing(members)) {
-            if let Ok(link) = links::connect(node) {
-                LINKS.with_borrow_mut(|links| links.add(link));
-            }
-        }
         let (ticket, since) = shmem::row_locks(|locks| {
             locks.begin_statement(
                 me(),
@@ -92,6 +102,8 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy) {
             locks.begin_locking(me(), members)
         });
         exclude_lockers(&targets, policy);
+        // Not before that wait: proxies end when they are idle.
+        connect(number);
         let goes_first = shmem::row_locks(|locks| {
             locks.await_proxies(me(), Some(since));
             locks.goes_first(me())
@@ -101,10 +113,11 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy) {
         let waits = policy == Policy::Wait;
         let has_all = places.chunks(MOST_TABLES).all(|some| {
             send(&Order::Lock(Lock { locker, number, waits, places: some.to_vec() }));
-            await_answers(&mut since_waits, &some[0].0)
+            await_answers(&mut since_waits, &some[0].0, need)
         });
         shmem::row_locks(|locks| locks.await_proxies(me(), None));
-        if has_all {
+        let without = (has_all && need != Need::Change).then(|| without_proxy(number)).flatten();
+        if has_all && without.is_none() {
             return HELD.with_borrow_mut(|held| {
                 for target in targets.iter().filter(|target| target.kind != Kind::Users) {
                     held.entry(target.object).or_default().push((number, target.mode()));
@@ -113,6 +126,43 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy) {
         }
         release(|statement| statement.number == number);
         (callbacks().free_rows)(had);
+        if let Some(node) = without {
+            let failure = LINKS.with_borrow_mut(|links| links.failure(node));
+            unreached.pause(node, &failure, !waits && need == Need::Exclusion);
+        }
+    }
+}
+
+/// Starts the proxies that the statement with this number lacks.
+fn connect(number: u64) {
+    let members = shmem::other_members();
+    // Searches for deadlocks must come to a node that has returned meanwhile, too.
+    shmem::row_locks(|locks| locks.begin_locking(me(), members));
+    for node in LINKS.with_borrow_mut(|links| links.missing(members)) {
+        let link = links::connect(node, number);
+        LINKS.with_borrow_mut(|links| links.add(node, link));
+    }
+}
+
+/// A member that does not have the locks of the statement with this number.
+fn without_proxy(number: u64) -> Option<NodeId> {
+    let members = shmem::other_members();
+    LINKS.with_borrow_mut(|links| links.lacking(members, number)).iter().next()
+}
+
+/// Before the members are asked to commit. Where a proxy has ended, or a node has come, somebody may have read a table past
+/// `LOCK TABLE`. If he has written to it he still has it there, for he cannot commit before this transaction ends.
+pub(crate) fn renew_lost_locks() {
+    if !LOCKS.get() {
+        return;
+    }
+    let relies =
+        |all: &Vec<Statement>| Some(all.iter().find(|one| !one.relied_on.is_empty())?.number);
+    if STATEMENTS.with_borrow(relies).and_then(without_proxy).is_some() {
+        let targets = STATEMENTS
+            .with_borrow(|all| all.iter().flat_map(|one| one.relied_on.clone()).collect());
+        lock(targets, Policy::Ask, Need::Renewal);
+        statement_ended();
     }
 }
 
@@ -165,13 +215,14 @@ const fn strength(mode: u8) -> Strength {
 }
 
 /// Until all proxies have their locks; `false` if this locker is to step back.
-fn await_answers(since_waits: &mut Option<Instant>, first: &Place) -> bool {
+fn await_answers(since_waits: &mut Option<Instant>, first: &Place, need: Need) -> bool {
     let mut search = proc::now().plus_us(timeouts::deadlock_us());
     loop {
         let members = shmem::other_members();
         let (next, refusal) = LINKS.with_borrow_mut(|links| (links.next(members), links.refusal()));
         match refusal {
             Some(Answer::Deadlock) => report::deadlock(),
+            Some(_) if need == Need::Renewal => refuse_renewal(),
             Some(_) => refuse(first),
             None => {}
         }
@@ -198,7 +249,7 @@ fn await_answers(since_waits: &mut Option<Instant>, first: &Place) -> bool {
             (callbacks().search_users)();
         }
         let us = left.unwrap_or(LOOK_US).min(LOOK_US).min(search.since(now));
-        proc::wait_for_table(interest, us);
+        proc::wait_for_table(Some(interest), us);
         proc::check_interrupts();
     }
 }
@@ -210,6 +261,15 @@ fn refuse(table: &Place) -> ! {
         format!("could not obtain lock on relation \"{}\"", String::from_utf8_lossy(&table.name)),
         "A transaction of another node has locked it.",
         "",
+    )
+}
+
+fn refuse_renewal() -> ! {
+    report::error(
+        PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
+        "could not serialize access: another node uses a table that this transaction has locked",
+        "That node has returned since LOCK TABLE, or the session that had the lock there was ended.",
+        "Try the transaction again.",
     )
 }
 

@@ -22,12 +22,15 @@ mod table_names;
 mod tables;
 mod targets;
 mod uncompared;
+mod unreached;
 mod views;
 
 pub(super) use dependents::with_columns_of;
 pub(super) use described::{lock_altered, lock_needed_names, lock_parts_of_name, was_replaced};
 pub(super) use locker::statement_ended;
-pub(crate) use locker::{commits, locks_released, part_rolled_back, transaction_ended};
+pub(crate) use locker::{
+    commits, locks_released, part_rolled_back, renew_lost_locks, transaction_ended,
+};
 pub(super) use objects::{lock_schema_of, lock_shared, lock_types_of};
 pub(crate) use on_peer::await_users;
 pub(crate) use proxy::serve as serve_as_proxy;
@@ -37,6 +40,7 @@ use crate::pg::callbacks::{Policy, callbacks};
 use crate::pg::parse::tag;
 use crate::pg::{lockwait, proc, session, shmem, timeouts};
 use core::cell::RefCell;
+use locker::Need;
 use mtm_core::{Instant, NodeId};
 use mtm_node::protocol::Protocol;
 use mtm_node::reach::Reach;
@@ -85,7 +89,13 @@ pub(super) unsafe fn await_changes_elsewhere(stmt: *const pg_sys::Node) {
 /// # Safety
 /// `stmt` is a utility statement that is about to run.
 pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_level: bool) {
-    if !session::writes(Protocol::SECOND) || shmem::other_members().is_empty() {
+    // SAFETY: the caller's promise.
+    let others = match unsafe { tag(stmt) } {
+        // It counts for a node that returns before the commit, too.
+        NodeTag::T_LockStmt => shmem::header().peers_set(),
+        _ => shmem::other_members(),
+    };
+    if !session::writes(Protocol::SECOND) || others.is_empty() {
         return;
     }
     // SAFETY: the state of this process' transaction.
@@ -110,7 +120,8 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
     }
     // What is done CONCURRENTLY takes its locks on each node itself.
     if locker::is_on() && !tables.are_beside_writers {
-        locker::lock(Target::all(tables), if nowait { Policy::Ask } else { Policy::Wait });
+        let need = if lock.is_some() { Need::Exclusion } else { Need::Change };
+        locker::lock(Target::all(tables), if nowait { Policy::Ask } else { Policy::Wait }, need);
         // SAFETY: the caller's promise.
         unsafe {
             if new_names::follows_table(stmt) {

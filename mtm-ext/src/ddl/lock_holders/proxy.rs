@@ -24,6 +24,9 @@ const GRACE_US: u64 = 200_000;
 const LOOK_MS: i32 = 10;
 /// For so long it looks out for its heir, who is about to ask for a lock. After that `mtm-resolver` lets him through.
 const HEIR_US: u64 = 1_000;
+/// With fewer free connections it ends when it has had no lock for so long.
+const SPARE_CONNECTIONS: usize = 10;
+const CROWDED_US: u64 = 500_000;
 
 /// A lock, with the number of the statement that wants it.
 #[derive(Clone, Copy)]
@@ -88,7 +91,8 @@ fn exit() {
 
 fn obey() {
     let (mut held, mut bytes) = (Vec::new(), Vec::new());
-    let mut busy = proc::now();
+    let begun = proc::now();
+    let mut busy = begun;
     loop {
         // A cancel would release the locks behind the locker's back.
         proc::hold_cancel();
@@ -101,11 +105,14 @@ fn obey() {
             pipe::Received::End => return,
             pipe::Received::Nothing => {
                 hand_over(&mut held);
-                if held.is_empty() && proc::now().since(busy) > 2 * IDLE_US {
+                let idle = if held.is_empty() { proc::now().since(busy) } else { 0 };
+                // Before the first order its locker is still connecting to others.
+                let may_go = idle >= CROWDED_US && busy != begun;
+                if idle > 2 * IDLE_US || may_go && !proc::has_room(SPARE_CONNECTIONS) {
                     return;
                 }
                 report(if held.is_empty() { STATE_IDLE } else { STATE_IDLEINTRANSACTION });
-                pipe::wait(IDLE_US);
+                pipe::wait(if held.is_empty() { CROWDED_US } else { IDLE_US });
                 if held.is_empty() {
                     continue;
                 }

@@ -16,6 +16,7 @@ use std::collections::{HashSet, VecDeque};
 const MOST_DEPENDENTS: usize = 256;
 
 /// Something to be locked on other nodes.
+#[derive(Clone)]
 pub(super) struct Target {
     pub(super) object: Object,
     pub(super) place: Place,

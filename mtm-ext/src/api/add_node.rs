@@ -50,6 +50,8 @@ fn add_node(connstr: &str) -> i32 {
     let mut all = members::connect_all(&config, config.set());
     one_at_a_time(&mut all);
     check_room(&mut all);
+    // They may have sequences, for which everybody would wait behind this session.
+    await_users(&mut all);
     let unused = config.numbers().next(config.set());
     let comes_back = unused.is_none();
     let (node, wide) =

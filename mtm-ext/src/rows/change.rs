@@ -304,6 +304,7 @@ unsafe fn lock_row(open: &mut Open, mode: pg_sys::LockTupleMode::Type) -> bool {
         let cid = pg_sys::GetCurrentCommandId(true);
         let snapshot = pg_sys::GetLatestSnapshot();
         let skip = pg_sys::LockWaitPolicy::LockWaitSkip;
+        let is_key_share = mode == pg_sys::LockTupleMode::LockTupleKeyShare;
         let result = pg_sys::table_tuple_lock(
             open.rel,
             &mut tid,
@@ -312,7 +313,8 @@ unsafe fn lock_row(open: &mut Open, mode: pg_sys::LockTupleMode::Type) -> bool {
             cid,
             mode,
             skip,
-            0,
+            // An update that KEY SHARE does not wait for has made a version already.
+            if is_key_share { pg_sys::TUPLE_LOCK_FLAG_LOCK_UPDATE_IN_PROGRESS as u8 } else { 0 },
             &mut failure,
         );
         if result == TM_WouldBlock {

@@ -251,7 +251,8 @@ impl IndexFinder {
         }
     }
 
-    /// The first match, and who must end before it is known to count.
+    /// A match, and who must end before it is known to count. A version that is being made comes last: KEY SHARE can
+    /// have the one before it without waiting.
     ///
     /// # Safety
     /// As [`Finder::next`].
@@ -263,8 +264,16 @@ impl IndexFinder {
         // SAFETY: the caller's promise.
         unsafe {
             self.begin(wanted);
-            let hit = self.fetch(found);
-            (hit, busy(&self.dirty))
+            let mut is_new = false;
+            while self.fetch(found) {
+                if self.dirty.xmin == pg_sys::InvalidTransactionId {
+                    return (true, busy(&self.dirty));
+                }
+                is_new = true;
+            }
+            // The scan has gone past it, and the slot has lost it.
+            self.begin(wanted);
+            (is_new && self.fetch(found), busy(&self.dirty))
         }
     }
 

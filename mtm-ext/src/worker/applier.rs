@@ -19,6 +19,7 @@ use mtm_core::{Gid, NodeId};
 use mtm_logrep::ddl::Message;
 use mtm_logrep::row::{RowMessage, RowReader, Step};
 use mtm_node::reach::Reach;
+use mtm_node::user::Operation;
 use mtm_node::{Effect, Input, Role};
 use mtm_paxos::commit::{Decree, ParticipantState};
 
@@ -107,8 +108,6 @@ fn serve(slot: usize) {
 
 /// At the worker's end: its slot and its transaction are free for others.
 fn release() {
-    // The server rolls back next. Since 16 it then notes how far the session's origin has come, which ours have not.
-    commit_record::unmark_commit_record();
     open_transactions::at_exit();
     match function_timeout::unheeded() {
         Some(table) => {
@@ -391,8 +390,13 @@ fn apply(
         }
         _ => None,
     };
-    // Readers parse what they read before they can wait for a change of the schema.
-    let reach = if schema_changed || work.is_some() { Reach::ALL } else { applier.reach() };
+    let reach = match work.as_ref().map(|work| work.operation) {
+        // Its rows are shown by the operation that commits them.
+        Some(Operation::Prepare(_)) => Reach::NONE,
+        None if !schema_changed => applier.reach(),
+        // Readers parse what they read before they can wait for a change of the schema.
+        _ => Reach::ALL,
+    };
     let number = work.as_ref().and_then(crate::user_two_phase::ended_by);
     let number = number.or_else(|| xact::full_xid().map(|xid| xid.short()));
     let changes_schema = match &work {

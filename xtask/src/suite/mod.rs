@@ -107,6 +107,7 @@ mod partition;
 mod past_the_cluster;
 mod peers;
 mod pending_checks;
+mod prepared_locks;
 mod promises;
 mod raw_client;
 mod recipes;
@@ -342,6 +343,7 @@ const GROUPS: &[&[Check]] = &[
     partition::CHECKS,
     absent_node::CHECKS,
     lost_proxies::CHECKS,
+    prepared_locks::CHECKS,
     referee::CHECKS,
     addresses::CHECKS,
     renewal::CHECKS,

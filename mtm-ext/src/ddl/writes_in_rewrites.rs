@@ -20,7 +20,7 @@ pub(super) struct Rewrites {
     /// Whether their rewritten rows are sent.
     pub(super) are_sent: bool,
     /// How often the transaction had opened each table to write: when the statement began if rows are sent or columns
-    /// change, and else when its first rewrite did.
+    /// change, and else when its first rewrite did. Sorted.
     writes_before: Option<Vec<(Oid, i64)>>,
     /// New homes, each with its table.
     homes: Vec<(Oid, Oid)>,
@@ -70,8 +70,8 @@ impl Rewrites {
 
     fn is_written(&self, table: Oid) -> bool {
         self.writes_before.as_ref().is_some_and(|all| {
-            let before = all.iter().find(|(one, _)| *one == table);
-            xact::times_row_locked(table) > before.map_or(0, |(_, times)| *times)
+            let before = all.binary_search_by_key(&table.to_u32(), |(one, _)| one.to_u32());
+            xact::times_row_locked(table) > before.map_or(0, |at| all[at].1)
         })
     }
 }

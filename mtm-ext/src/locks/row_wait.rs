@@ -507,7 +507,7 @@ unsafe fn with_reader<R>(
     unsafe {
         let relid = (*relation).rd_id;
         let known = with_watched(plan, |watched| {
-            let at = watched.tables.iter().position(|reader| reader.table.relid == relid)?;
+            let at = watched.tables.iter().rposition(|reader| reader.table.relid == relid)?;
             Some(watched.tables.swap_remove(at))
         });
         let reader = known.flatten().unwrap_or_else(|| Reader::new((*plan).state, relation));

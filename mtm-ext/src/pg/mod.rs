@@ -42,6 +42,7 @@ pub mod session;
 pub mod shmem;
 pub mod spi;
 pub mod sqlrun;
+pub mod sweep;
 pub mod sys;
 pub mod timeouts;
 pub mod waitset;

@@ -3,7 +3,8 @@
 //! PostgreSQL tells every process which relations have changed. The callbacks only count, so they
 //! may come at any moment; what was derived remembers the counts it was derived under.
 
-use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::collections::BTreeSet;
 
 use pgrx::pg_sys::SysCacheIdentifier::{COLLOID, NAMESPACEOID, OPEROID, TYPEOID};
 use pgrx::{pg_guard, pg_sys};
@@ -17,6 +18,9 @@ static ALL: AtomicU64 = AtomicU64::new(0);
 static TYPES: AtomicU64 = AtomicU64::new(0);
 /// Any of the above.
 static TICKS: AtomicU64 = AtomicU64::new(0);
+/// How often relations have changed, and which ones last; 0 stands for all.
+static CHANGES: AtomicU64 = AtomicU64::new(0);
+static CHANGED: [AtomicU32; SLOTS] = [const { AtomicU32::new(0) }; SLOTS];
 
 /// The counts under which something was derived. Counts only grow, so equal sums are equal counts;
 /// two relations in one slot cost a needless derivation, never a stale one.
@@ -69,10 +73,16 @@ pub(super) const fn may_be_stale(known: usize) -> bool {
     known >= 64 && known.is_power_of_two()
 }
 
-/// How many changes of any relation, type or schema this process has heard of.
+/// How many changes of relations this process has heard of.
 pub(super) fn changes() -> u64 {
     register();
-    TICKS.load(Relaxed)
+    CHANGES.load(Relaxed)
+}
+
+/// The relations that have changed since there were so many [`changes`]; `None` if any may have.
+pub(super) fn changed_since(known: u64) -> Option<BTreeSet<u32>> {
+    let relation = |at: u64| Some(CHANGED[at as usize % SLOTS].load(Relaxed)).filter(|id| *id != 0);
+    (changes() - known <= SLOTS as u64).then(|| (known..changes()).map(relation).collect())?
 }
 
 fn slot(relid: pg_sys::Oid) -> usize {
@@ -99,6 +109,7 @@ fn register() {
 unsafe extern "C-unwind" fn relation_changed(_arg: pg_sys::Datum, relid: pg_sys::Oid) {
     let counter = if relid == pg_sys::InvalidOid { &ALL } else { &RELATIONS[slot(relid)] };
     counter.fetch_add(1, Relaxed);
+    CHANGED[CHANGES.fetch_add(1, Relaxed) as usize % SLOTS].store(relid.to_u32(), Relaxed);
     TICKS.fetch_add(1, Relaxed);
 }
 

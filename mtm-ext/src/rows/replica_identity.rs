@@ -10,9 +10,9 @@
 use crate::ddl::publications;
 use crate::pg::parse::look_up;
 use crate::pg::spi::Spi;
+use crate::pg::sweep::Sweep;
 use crate::pg::{catalog, compat, parse};
 use crate::sequences::Superuser;
-use core::cell::Cell;
 use pgrx::datum::DatumWithOid;
 use pgrx::pg_sys::{self, NodeTag};
 
@@ -151,20 +151,12 @@ pub fn given_identities() -> Vec<pg_sys::Oid> {
     tables.into_iter().flatten().collect()
 }
 
-/// A process looks for dropped tables in the list when it adds the first one, and then after so many: that reads all
-/// of it.
-const SWEEP_EVERY: u32 = 100;
-
 thread_local! {
-    static ADDED: Cell<u32> = const { Cell::new(0) };
+    static SWEEP: Sweep = Sweep::default();
 }
 
 fn remember(relid: pg_sys::Oid) {
-    let is_due = ADDED.replace((ADDED.get() + 1) % SWEEP_EVERY) == 0;
-    // What another transaction is about to remove is left to it. One whose snapshot is old could not
-    // tell that from what has been removed since.
-    // SAFETY: reads a variable of the transaction.
-    if is_due && unsafe { pg_sys::XactIsoLevel } < pg_sys::XACT_REPEATABLE_READ as i32 {
+    if SWEEP.with(Sweep::is_due) {
         let dropped = "DELETE FROM mtm.full_identities WHERE relation IN \
                        (SELECT f.relation FROM mtm.full_identities f WHERE NOT EXISTS \
                        (SELECT FROM pg_catalog.pg_class c WHERE c.oid = f.relation) \

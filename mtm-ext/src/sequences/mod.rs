@@ -20,6 +20,7 @@ mod setval;
 mod transaction_end;
 
 use crate::pg::spi::Spi;
+use crate::pg::sweep::Sweep;
 pub(crate) use catalog_view::init;
 pub(crate) use definitions::options_as_text;
 use definitions::{Record, definition, recorded};
@@ -183,11 +184,14 @@ fn listed(query: &str) -> Vec<pg_sys::Oid> {
         let rows = client.update(query, None, &[])?;
         rows.map(|row| row.get::<pg_sys::Oid>(1)).collect::<Result<Vec<_>, _>>()
     });
-    found.unwrap_or_else(|e| ereport_spi(&e)).into_iter().flatten().collect()
+    let found = found.unwrap_or_else(|e| ereport_spi(&e)).into_iter().flatten();
+    // Dropped ones stay listed while another transaction removes them.
+    found.filter(|relid| definitions::definition_if_there(*relid).is_some()).collect()
 }
 
-const FORGET_DROPPED: &str = "DELETE FROM mtm.sequence_definitions d WHERE NOT EXISTS \
-    (SELECT FROM pg_catalog.pg_sequence s WHERE s.seqrelid = d.sequence)";
+const FORGET_DROPPED: &str = "DELETE FROM mtm.sequence_definitions WHERE sequence IN \
+    (SELECT d.sequence FROM mtm.sequence_definitions d WHERE NOT EXISTS \
+    (SELECT FROM pg_catalog.pg_sequence s WHERE s.seqrelid = d.sequence) FOR UPDATE SKIP LOCKED)";
 
 /// Gives this node its share of the sequences among relations that a statement touched.
 ///
@@ -430,6 +434,12 @@ fn alter(relid: pg_sys::Oid, to: &Definition, at: Option<SequenceRow>) {
 }
 
 fn remember(relid: pg_sys::Oid, user: &Definition, share: Share) {
+    thread_local! {
+        static SWEEP: Sweep = Sweep::default();
+    }
+    if SWEEP.with(Sweep::is_due) {
+        run(FORGET_DROPPED, &[]);
+    }
     let query = "INSERT INTO mtm.sequence_definitions \
                  (sequence, node, stride, start, increment, min, max, cycle) \
                  VALUES ($1, $2, $3, $4, $5, $6, $7, $8)";

@@ -70,6 +70,7 @@ mod log_messages;
 mod lost_proxies;
 mod maintenance;
 mod many_rows;
+mod many_tables;
 mod mix_ups;
 mod monitoring;
 mod move_faults;
@@ -344,6 +345,7 @@ const GROUPS: &[&[Check]] = &[
     absent_node::CHECKS,
     lost_proxies::CHECKS,
     prepared_locks::CHECKS,
+    many_tables::CHECKS,
     referee::CHECKS,
     addresses::CHECKS,
     renewal::CHECKS,

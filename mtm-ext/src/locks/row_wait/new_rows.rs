@@ -220,7 +220,7 @@ pub(super) unsafe fn lock(
         }
         let known = with_watched(plan, |watched| {
             let is_it = |one: &Target| (one.info, one.source) == (info, source);
-            Some(watched.targets.swap_remove(watched.targets.iter().position(is_it)?))
+            Some(watched.targets.swap_remove(watched.targets.iter().rposition(is_it)?))
         });
         let target = known.flatten().unwrap_or_else(|| Target::describe(state, info, source));
         let asks = target.looks || !target.arbiters.is_empty() || !target.others.is_empty();

@@ -277,11 +277,16 @@ impl LockManager<'_> {
         (held.chain(wanted.map(|request| (request.row, request.strength))), unlisted)
     }
 
-    /// The strongest way in which the process at `at` has, wants or has borrowed rows of this table.
-    fn uses(&self, at: usize, table: u64) -> Option<Strength> {
+    /// The strongest way in which the process at `at` has, wants or has borrowed rows of this table, or else the one
+    /// that is `known` of others.
+    fn uses(&self, at: usize, table: u64, known: Option<Strength>) -> Option<Strength> {
+        let known = known.max(self.places[at].loans.strength(table));
+        // Hundreds of processes may have a thousand locks each.
+        if self.strongest_in(at, table).max(self.request(at).map(|one| one.strength)) <= known {
+            return known;
+        }
         let (used, unlisted) = self.rows_used(at, table);
-        let borrowed = self.places[at].loans.strength(table);
-        used.map(|(_, strength)| strength).max().max(unlisted).max(borrowed)
+        used.map(|(_, strength)| strength).max().max(unlisted).max(known)
     }
 
     /// The strongest way in which another node can lock rows of a table without meeting anybody here.
@@ -292,7 +297,7 @@ impl LockManager<'_> {
         if lately == Some(Strength::Update) {
             return None;
         }
-        let mine = (0..self.places.len()).filter_map(|at| self.uses(at, table)).chain(lately).max();
+        let mine = (0..self.places.len()).fold(lately, |known, at| self.uses(at, table, known));
         Strength::ALL.into_iter().rfind(|theirs| mine.is_none_or(|mine| !mine.excludes(*theirs)))
     }
 
@@ -335,9 +340,13 @@ impl LockManager<'_> {
         strength: Strength,
         others: NodeSet,
     ) -> bool {
-        let free = self.shared.table(row.table).free[strength as usize];
-        !others.difference(free).without(self.me).is_empty()
+        !self.lacks(row, strength, others).is_empty()
             && self.has(at, row, Purpose::Hold) < Some(strength)
+    }
+
+    /// Those of the `others` that have not given this node a row's table.
+    fn lacks(&mut self, row: Row, strength: Strength, others: NodeSet) -> NodeSet {
+        others.difference(self.shared.table(row.table).free[strength as usize]).without(self.me)
     }
 
     /// The process at `at` is about to change or lock a row. `others` take part in the cluster.
@@ -408,6 +417,9 @@ impl LockManager<'_> {
         place.wanted = None;
         if !missing.is_empty() {
             return Standing::Deadlock;
+        }
+        if self.lacks(request.row, request.strength, others).is_empty() {
+            self.places[at].loans.count_table();
         }
         self.take(at, request.row, request.strength, request.purpose);
         Standing::Has

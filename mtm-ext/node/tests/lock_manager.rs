@@ -792,3 +792,14 @@ fn who_waits_counts_with_a_node_that_has_returned() {
     }
     assert!(matches!(waiter.look(0, all), Standing::Waits(nodes, _) if nodes.contains(id(2))));
 }
+
+#[test]
+fn many_tables_leave_a_transaction_its_requests() {
+    let mut world = World::new(1, 3, 1, false);
+    world.now = 10_000_000;
+    for table in 1..3_000 {
+        let row = if table % 2 == 0 { Row::whole(table) } else { Row::new(table, 1) };
+        let wish = world.want(0, 0, row, Strength::Update);
+        assert!(wish != Wish::TooMany && world.gets(0, 0, wish), "table {table} is not asked for");
+    }
+}

@@ -13,6 +13,8 @@ const SINGLE_REQUESTS: u32 = 8;
 const MOST_REQUESTS: u32 = 1024;
 /// and one more for so many rows that it has wanted.
 const ROWS_PER_REQUEST: u32 = 16;
+/// So many do not count that have got their node a whole table. Not all: tables may take each other's place.
+const MOST_TABLES: u32 = 16_384;
 /// Of so many tables it has loans at a time.
 const LOANS: usize = 16;
 /// One that has wanted more rows gives no loan up for another transaction.
@@ -74,12 +76,14 @@ pub(super) struct Loans {
     requests: u32,
     /// The rows that it has wanted. One that it may have skipped counts for enough to pay for its request.
     rows: u32,
+    /// The requests that have got their node a whole table.
+    tables: u32,
     /// The newest one first.
     all: [Option<Loan>; LOANS],
 }
 
 impl Loans {
-    pub(super) const NONE: Self = Self { requests: 0, rows: 0, all: [None; LOANS] };
+    pub(super) const NONE: Self = Self { requests: 0, rows: 0, tables: 0, all: [None; LOANS] };
 
     fn of(&self, table: u64) -> Option<&Loan> {
         let is_used = self.requests > SINGLE_REQUESTS;
@@ -104,7 +108,12 @@ impl Loans {
 
     /// Whether the transaction has made less than `1 / part` of its requests.
     pub(super) const fn may_ask(&self, part: u32) -> bool {
-        self.requests < (MOST_REQUESTS + self.rows / ROWS_PER_REQUEST) / part
+        self.requests < (MOST_REQUESTS + self.rows / ROWS_PER_REQUEST) / part + self.tables
+    }
+
+    /// Its last request has got the node the row's table.
+    pub(super) fn count_table(&mut self) {
+        self.tables = MOST_TABLES.min(self.tables + 1);
     }
 
     /// It wants another row.
@@ -170,6 +179,6 @@ impl Loans {
         if self.requests > SINGLE_REQUESTS {
             self.all = [None; LOANS];
         }
-        (self.requests, self.rows) = (0, 0);
+        (self.requests, self.rows, self.tables) = (0, 0, 0);
     }
 }

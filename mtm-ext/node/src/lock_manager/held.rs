@@ -105,13 +105,17 @@ impl LockManager<'_> {
         at: usize,
         table: u64,
     ) -> (impl Iterator<Item = &Lock>, Option<Strength>) {
-        let held = &self.places[at].held;
-        let strongest =
-            Strength::ALL.into_iter().rfind(|how| held.tables[*how as usize] & bit(table) != 0);
+        let (held, strongest) = (&self.places[at].held, self.strongest_in(at, table));
         let is_listed = held.count <= MOST_LOOKED_AT;
         let count = if is_listed && strongest.is_some() { held.count } else { 0 };
         let locks = self.locks_of(at).take(count as usize);
         (locks.filter(move |lock| lock.row.table == table), strongest.filter(|_| !is_listed))
+    }
+
+    /// How strong they are at most.
+    pub(super) fn strongest_in(&self, at: usize, table: u64) -> Option<Strength> {
+        let tables = &self.places[at].held.tables;
+        Strength::ALL.into_iter().rfind(|how| tables[*how as usize] & bit(table) != 0)
     }
 
     /// The locks of all processes with the key of a row, from the newest to the oldest.

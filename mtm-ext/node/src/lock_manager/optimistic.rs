@@ -110,7 +110,8 @@ impl LockManager<'_> {
         for (at, place) in self.places.iter().enumerate() {
             let table = request.row.table;
             let (used, unlisted) = self.rows_used(at, table);
-            if unlisted.max(place.loans.strength(table)).is_some_and(|how| how.excludes(STRENGTH)) {
+            let unknown = unlisted.max(place.loans.strength(table));
+            if open == 0 || unknown.is_some_and(|how| how.excludes(STRENGTH)) {
                 return 0;
             }
             // Such a transaction has this one row, unless something unforeseen has happened.

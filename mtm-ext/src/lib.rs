@@ -66,6 +66,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     locks_released: hook::commit::locks_released,
     advisory_released: hook::advisory::released,
     advisory_unlocked: hook::advisory::wake_waiting,
+    prepared_ended: hook::advisory::say_freed,
     refuse_unless_online: hook::commit_errors::refuse_unless_online,
     before_prepare: hook::prepare_transaction::before_prepare,
     after_prepare: hook::prepare_transaction::after_prepare,

@@ -6,6 +6,7 @@
 //! being prepared any more.
 
 use crate::pg::bgworker;
+use crate::pg::callbacks::callbacks;
 use crate::pg::shmem::{self, NodeState};
 use crate::transaction::notify;
 use crate::transaction::prepared::{self, Work};
@@ -113,6 +114,7 @@ pub fn end_users(first: &Gid, decree: Decree) {
     let user = shmem::node(|state| state.users().get(first).copied());
     if let Some(user) = user.filter(|user| prepared::is_prepared(user.local)) {
         prepared::finish(user.name.as_bytes(), decree == Decree::Commit);
+        (callbacks().prepared_ended)();
     }
 }
 

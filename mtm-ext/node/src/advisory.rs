@@ -426,12 +426,21 @@ impl AdvisoryLocks<'_> {
 
     /// Processes whose wishes keep a request waiting, each with the search that goes on there. Who wants the lock alone
     /// would gain nothing by passing them: he has to wait for the same holders.
+    ///
+    /// It is one that waits for other nodes and one that waits for this one. The others wait for the same sessions, or for fewer.
     pub fn chased(&self, search: Search, request: &Request) -> Vec<(usize, Search)> {
         let search = match request.mode {
             Mode::Shared => search.in_line(request.ticket),
             Mode::Exclusive => search,
         };
-        self.in_the_way(request).map(|(at, _)| (at, search)).collect()
+        let first = |granted: bool| {
+            let waiting = self.in_the_way(request).filter(|(_, for_long)| *for_long);
+            let wishes = waiting.filter_map(|(at, _)| self.places[at].wish);
+            let line = wishes.filter(|wish| wish.granted == granted).map(|wish| wish.request);
+            line.min_by_key(|mine| (mine.mode == Mode::Shared, mine.ticket))
+        };
+        let followed = [false, true].into_iter().filter_map(first);
+        followed.map(|mine| (mine.ticket.place as usize, search)).collect()
     }
 
     /// A search has come to the process at `at`, for which the searcher waits in the end.

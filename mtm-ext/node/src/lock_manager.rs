@@ -22,12 +22,14 @@ mod message;
 mod optimistic;
 mod proxies;
 mod request;
+mod search_budget;
 
 pub use batches::Rows;
 pub use held::{Lock, RESERVED, SHARED, pool_size};
 pub use message::LockMessage;
 pub use proxies::{Awaiting, Locker, Met, Proxy, Used, table_bit};
 pub use request::{Purpose, Request, Row, Search, Span, Strength, Ticket};
+pub use search_budget::SearchBudget;
 
 use batches::Loans;
 use held::{Held, Pool};

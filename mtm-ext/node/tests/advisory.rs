@@ -515,3 +515,17 @@ fn of_two_that_only_try_one_gets_it() {
         assert_eq!(world.nodes.iter().filter(has).count(), 1, "seed {seed}");
     }
 }
+
+/// Each one that it came to would send it to all before him.
+#[test]
+fn a_search_goes_on_at_one_of_a_line() {
+    let (mut shared, mut places) = (Shared::EMPTY, [Place::FREE; 50]);
+    let mut locks = AdvisoryLocks { me: id(0), shared: &mut shared, places: &mut places };
+    let key = Key { high: 0, low: 1, pair: false };
+    for at in 0..50 {
+        let mode = if at % 2 == 0 { Mode::Shared } else { Mode::Exclusive };
+        locks.want(at, key, mode, false, false, Instant(1));
+    }
+    let Some((_, AdvisoryMessage::Chase(search, request))) = locks.search(49) else { panic!() };
+    assert_eq!(locks.chased(search, &request), [(1, search)]);
+}

@@ -23,6 +23,8 @@ thread_local! {
     static JOINED: Cell<bool> = const { Cell::new(false) };
     /// Those that its transaction has taken for itself; of many, [`MOST_LEFT`] and one more.
     static LOCKED: RefCell<Vec<(Key, Mode)>> = const { RefCell::new(Vec::new()) };
+    /// Whether its transaction has wanted any.
+    static WANTED: Cell<bool> = const { Cell::new(false) };
     /// Whose end was logged last.
     static ENDED: Cell<i32> = const { Cell::new(0) };
     /// Whether it has a wish.
@@ -42,6 +44,7 @@ pub fn travel() -> bool {
 
 /// Takes a lock; `false` if another session has it and this one does not wait.
 pub fn lock(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
+    WANTED.set(true);
     if stay_here() {
         return advisory::take(key, mode, span, waits);
     }
@@ -164,8 +167,9 @@ pub(super) fn ends() {
 
 /// It has released them, and others see what it has committed.
 pub fn released() {
-    advisory::forget_calls();
-    if JOINED.get() {
+    // Otherwise all who wait for a session's lock would ask again after each of its transactions.
+    let may_have_freed = advisory::forget_calls() | WANTED.take();
+    if JOINED.get() && may_have_freed {
         let waiting = shmem::advisory(|locks| locks.freed(proc::my_procno() as usize));
         send(waiting, AdvisoryMessage::Freed);
     }
@@ -174,8 +178,13 @@ pub fn released() {
 /// This session may have released a lock, and not by a transaction's end.
 pub fn wake_waiting() {
     if JOINED.get() {
-        send(shmem::advisory(|locks| locks.waiting()), AdvisoryMessage::Freed);
+        say_freed();
     }
+}
+
+/// Lets those of other nodes ask again who wait for a lock of this one.
+pub fn say_freed() {
+    send(shmem::advisory(|locks| locks.waiting()), AdvisoryMessage::Freed);
 }
 
 /// Slots of this node's sessions that have a lock for all nodes which keeps a request waiting, and whether
@@ -222,11 +231,11 @@ pub fn take(from: NodeId, message: AdvisoryMessage) {
             shmem::advisory(|locks| locks.may_be_free(from, |at| woken.push(at)));
             woken.into_iter().for_each(|at| proc::wake(at as proc::ProcNo));
         }
-        AdvisoryMessage::Chase(search, request) => {
+        AdvisoryMessage::Chase(search, request) => super::deadlocks::within_budget(search, || {
             let holders = holders(&request).0.into_iter().map(|at| (at, search));
             let line = shmem::advisory(|locks| locks.chased(search, &request));
             super::deadlocks::follow_each(holders.chain(line).collect());
-        }
+        }),
     }
 }
 

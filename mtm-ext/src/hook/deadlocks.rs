@@ -5,13 +5,26 @@ use crate::locks::proxies::{self, Seen};
 use crate::pg::lockwait::Obstacle;
 use crate::pg::proc::{self, ProcNo};
 use crate::pg::{lock_queue, lockwait, shmem};
+use core::cell::Cell;
 use mtm_core::{Gid, NodeSet};
-use mtm_node::lock_manager::{Found, LockMessage, Met, Search, Ticket};
+use mtm_node::lock_manager::{Found, LockMessage, Met, Search, SearchBudget, Ticket};
 use mtm_node::wire::Wire;
 
 pub(super) fn send(nodes: NodeSet, message: LockMessage) {
     if !nodes.is_empty() {
         dmq::send_wire(nodes, &Wire::RowLock(message));
+    }
+}
+
+/// Lets this process `follow` a search that has arrived, if it can spare the time.
+pub(super) fn within_budget(search: Search, follow: impl FnOnce()) {
+    thread_local! {
+        static BUDGET: Cell<SearchBudget> = const { Cell::new(SearchBudget::FULL) };
+    }
+    let begun = proc::now();
+    if BUDGET.get().admits(search, begun) {
+        follow();
+        BUDGET.set(BUDGET.get().after(begun, proc::now()));
     }
 }
 

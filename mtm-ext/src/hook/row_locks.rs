@@ -242,6 +242,13 @@ pub fn are_waited_for() -> bool {
 
 /// Another node says something about row locks.
 pub fn take(from: NodeId, message: LockMessage) {
+    match message.search() {
+        Some(search) => deadlocks::within_budget(search, || handle(from, message)),
+        None => handle(from, message),
+    }
+}
+
+fn handle(from: NodeId, message: LockMessage) {
     match message {
         LockMessage::Ask(request) if request.ticket.node == from => {
             let mut answers = Vec::new();

@@ -2,7 +2,7 @@
 //! planned ([`crate::ddl`]), as those of `setval()` are.
 
 use crate::pg::callbacks::callbacks;
-use crate::pg::{compat, rights, shmem};
+use crate::pg::{compat, rights, shmem, xact};
 use core::cell::Cell;
 use core::ffi::{CStr, c_int};
 use core::sync::atomic::Ordering;
@@ -84,9 +84,14 @@ pub fn function_prepared(function: Oid) {
     }
 }
 
-/// The transaction has ended.
-pub fn forget_calls() {
-    RELEASES.set(false);
+/// Before `DISCARD`, which may do the same.
+pub fn discards() {
+    RELEASES.set(true);
+}
+
+/// The transaction has ended. Returns whether it may have released a session's lock.
+pub fn forget_calls() -> bool {
+    RELEASES.take()
 }
 
 /// A query or a utility statement has run. For a plain frame.
@@ -246,16 +251,17 @@ fn each(mut found: impl FnMut(&pg_sys::LOCKTAG, i32, Option<i32>)) {
 pub fn holders(key: Key, mode: Mode) -> Vec<i32> {
     let modes = [Mode::Shared, Mode::Exclusive].into_iter().filter(|other| other.excludes(mode));
     let excluded = modes.fold(0, |mask, other| mask | 1 << level(other));
-    let kind = if key.pair { 2 } else { 1 };
-    let mut pids = Vec::new();
-    each(|tag, pid, held| {
-        let same = (tag.locktag_field2, tag.locktag_field3, tag.locktag_field4)
-            == (key.high, key.low, kind);
-        if same && held.is_some_and(|held| held & excluded != 0) {
-            pids.push(pid);
-        }
+    let database = shmem::header().database.load(Ordering::Acquire);
+    let wanted = pg_sys::LOCKTAG { locktag_field1: database, ..tag(key) };
+    // The copy takes milliseconds beside a dump of many tables, in a process that heartbeats need.
+    let users = xact::users_of(&wanted).unwrap_or_else(|| {
+        let mut users = Vec::new();
+        each(|tag, pid, held| {
+            users.extend(held.filter(|_| xact::is_same_lock(tag, &wanted)).map(|held| (pid, held)));
+        });
+        users
     });
-    pids
+    users.into_iter().filter(|(_, held)| held & excluded != 0).map(|(pid, _)| pid).collect()
 }
 
 /// Pids of all who have advisory locks of the replicated database, or wait for one on this server.

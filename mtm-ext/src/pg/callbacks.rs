@@ -69,6 +69,8 @@ pub struct Callbacks {
     pub advisory_released: fn(),
     /// Some may have been released at another time.
     pub advisory_unlocked: fn(),
+    /// A user's prepared transaction has released its locks.
+    pub prepared_ended: fn(),
     /// An ERROR if this node is not ONLINE, and will not be in a moment.
     pub refuse_unless_online: fn(),
     /// The server is about to take a PREPARE TRANSACTION with this name.

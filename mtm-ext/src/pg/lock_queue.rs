@@ -4,6 +4,7 @@
 use super::compat::server::{FIRST_LOCK_PARTITION, LOCK_PARTITIONS};
 use super::lockwait::{Object, awaited, conflicts_of, tag_of_object};
 use super::proc::{self, ProcNo};
+use super::xact::is_same_lock;
 use pgrx::pg_sys;
 
 /// An element of the server's lists in shared memory, or their head. Its name depends on the version, its fields do not.
@@ -107,10 +108,6 @@ fn while_waits(
     wanted: pg_sys::LOCKTAG,
     body: impl FnOnce(*mut pg_sys::PGPROC, u32) -> bool,
 ) -> bool {
-    let name = |tag: pg_sys::LOCKTAG| {
-        let fields = [tag.locktag_field1, tag.locktag_field2, tag.locktag_field3];
-        (tag.locktag_type, fields, tag.locktag_field4)
-    };
     if proc::pid_of(waiter) == 0 {
         return false;
     }
@@ -124,7 +121,7 @@ fn while_waits(
         pg_sys::LWLockAcquire(partition, pg_sys::LWLockMode::LW_EXCLUSIVE);
         let lock = (&raw const (*process).waitLock).read_volatile();
         let waits =
-            !lock.is_null() && name((&raw const (*lock).tag).read_volatile()) == name(wanted);
+            !lock.is_null() && is_same_lock(&(&raw const (*lock).tag).read_volatile(), &wanted);
         let done = waits && body(process, hash);
         pg_sys::LWLockRelease(partition);
         done

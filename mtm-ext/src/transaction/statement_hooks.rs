@@ -181,6 +181,9 @@ unsafe fn run_utility(call: next_hook::Utility) {
     // SAFETY: the server's arguments; this frame has nothing to drop.
     unsafe {
         check_statement(call.pstmt);
+        if (*(*call.pstmt).utilityStmt).type_ == NodeTag::T_DiscardStmt {
+            advisory::discards();
+        }
         next_hook::utility(PREVIOUS_UTILITY, call);
     }
     advisory::statement_ended();

@@ -71,6 +71,11 @@ fn a_release_wakes_who_waits(a: &Arena) -> Result<()> {
         ("BEGIN; SELECT pg_advisory_lock(7390)", Some("SELECT pg_advisory_unlock(7390)")),
         ("BEGIN; SAVEPOINT s; SELECT pg_advisory_xact_lock(7390)", Some("ROLLBACK TO s")),
         ("SELECT pg_advisory_lock(7390)", None),
+        ("SELECT pg_advisory_lock(7390)", Some("DISCARD ALL")),
+        (
+            "BEGIN; SELECT pg_advisory_xact_lock(7390); PREPARE TRANSACTION 'adv_wakes'",
+            Some("COMMIT PREPARED 'adv_wakes'"),
+        ),
     ] {
         until(take, Duration::from_secs(60), || {
             let (one, two) = (a.on(1)?, a.on(2)?);

@@ -27,6 +27,7 @@ mod concurrently;
 mod concurrently_races;
 mod conflicts;
 mod continuous;
+mod crowds;
 mod custom_settings;
 mod cut;
 mod ddl;
@@ -277,6 +278,7 @@ const GROUPS: &[&[Check]] = &[
     pending_checks::CHECKS,
     replica_mode::CHECKS,
     advisory::CHECKS,
+    crowds::CHECKS,
     fresh_reads::CHECKS,
     causes::CHECKS,
     waits::CHECKS,
@@ -375,6 +377,7 @@ const GROUPS: &[&[Check]] = &[
 const ALONE: &[&str] = &[
     "conflicts::deadlock_is_resolved_at_once",
     "conflicts::three_node_deadlock",
+    "crowds::at_an_advisory_lock",
     "failover::nobody_is_left_out_of_a_busy_machine",
     "large::small_commits_go_on_meanwhile",
     "large_stream::small_ones_on_the_origin",

@@ -119,6 +119,18 @@ impl Search {
 }
 
 impl LockMessage {
+    /// The search for a deadlock that it carries.
+    pub const fn search(&self) -> Option<Search> {
+        match *self {
+            Self::Chase(search, _)
+            | Self::ChaseApply(search, _)
+            | Self::ChaseSteps(search)
+            | Self::ChaseUsers(search, _)
+            | Self::ChaseLocker(search, _) => Some(search),
+            _ => None,
+        }
+    }
+
     /// Appends the message's bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut w = Writer::new(out);

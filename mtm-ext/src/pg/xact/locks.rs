@@ -182,7 +182,6 @@ fn each_lock_of(at: ProcNo, mut each: impl FnMut(&pg_sys::LOCKTAG, i32)) {
     if proc::pid_of(at) == 0 {
         return;
     }
-    let link = core::mem::offset_of!(pg_sys::PROCLOCK, procLink);
     // SAFETY: a slot that has a pid is within the process array. It has a list of held locks for each partition of the lock
     // table, guarded by that partition's LWLock; links are the `procLink` fields of PROCLOCKs.
     unsafe {
@@ -194,17 +193,73 @@ fn each_lock_of(at: ProcNo, mut each: impl FnMut(&pg_sys::LOCKTAG, i32)) {
             if process == pg_sys::MyProc && (&raw const (*head).next).read_volatile() == head {
                 continue;
             }
-            let lock = &raw mut (*pg_sys::MainLWLockArray
-                .add(pg_sys::LOCK_MANAGER_LWLOCK_OFFSET as usize + partition))
-            .lock;
-            pg_sys::LWLockAcquire(lock, pg_sys::LWLockMode::LW_SHARED);
-            let mut at = (*head).next;
-            while !at.is_null() && at != head {
-                let held = &*at.byte_sub(link).cast::<pg_sys::PROCLOCK>();
-                each(&(*held.tag.myLock).tag, held.holdMask);
-                at = (*at).next;
-            }
-            pg_sys::LWLockRelease(lock);
+            in_partition(partition, || {
+                entries(head, OF_PROCESS)
+                    .for_each(|held| each(&(*held.tag.myLock).tag, held.holdMask));
+            });
         }
+    }
+}
+
+/// The pids of those who have or want a lock that has no fast path, each with the modes that it has; 0 is a prepared
+/// transaction. `None` if there may be none but such.
+pub fn users_of(tag: &pg_sys::LOCKTAG) -> Option<Vec<(i32, i32)>> {
+    // SAFETY: as in `each_lock_of`; the lists of unused slots are empty. A lock's own list, whose head is a link in each
+    // version, is guarded likewise. The count is of all requests, also of those that are granted.
+    unsafe {
+        if pg_sys::LockWaiterCount(tag) == 0 {
+            return Some(Vec::new());
+        }
+        let partition = pg_sys::LockTagHashCode(tag) as usize % compat::server::LOCK_PARTITIONS;
+        let (all, count) = ((*pg_sys::ProcGlobal).allProcs, (*pg_sys::ProcGlobal).allProcCount);
+        in_partition(partition, || {
+            let lists = (0..count as usize).map(|at| compat::held_locks(all.add(at), partition));
+            let mut locks =
+                lists.flat_map(|head| entries(head, OF_PROCESS)).map(|one| one.tag.myLock);
+            let lock = locks.find(|lock| is_same_lock(&(**lock).tag, tag))?;
+            let users = entries((&raw mut (*lock).procLocks).cast(), OF_LOCK);
+            Some(users.map(|one| ((*one.tag.myProc).pid, one.holdMask)).collect())
+        })
+    }
+}
+
+/// Whether two tags are equal.
+pub fn is_same_lock(one: &pg_sys::LOCKTAG, other: &pg_sys::LOCKTAG) -> bool {
+    let name = |tag: &pg_sys::LOCKTAG| {
+        let fields = [tag.locktag_field1, tag.locktag_field2, tag.locktag_field3];
+        (tag.locktag_type, fields, tag.locktag_field4)
+    };
+    name(one) == name(other)
+}
+
+/// Where an entry has its links for the list of its process, and for that of its lock.
+const OF_PROCESS: usize = core::mem::offset_of!(pg_sys::PROCLOCK, procLink);
+const OF_LOCK: usize = core::mem::offset_of!(pg_sys::PROCLOCK, lockLink);
+
+/// # Safety
+/// The head of a list with these links, whose partition is locked while the entries are used.
+unsafe fn entries<'a>(
+    head: *mut compat::LockLink,
+    link: usize,
+) -> impl Iterator<Item = &'a pg_sys::PROCLOCK> {
+    let mut at = head;
+    // SAFETY: the caller's promise.
+    core::iter::from_fn(move || unsafe {
+        at = Some((*at).next).filter(|next| !next.is_null() && *next != head)?;
+        Some(&*at.byte_sub(link).cast())
+    })
+}
+
+/// # Safety
+/// The lock table has this partition.
+unsafe fn in_partition<R>(partition: usize, read: impl FnOnce() -> R) -> R {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let at = pg_sys::LOCK_MANAGER_LWLOCK_OFFSET as usize + partition;
+        let lock = &raw mut (*pg_sys::MainLWLockArray.add(at)).lock;
+        pg_sys::LWLockAcquire(lock, pg_sys::LWLockMode::LW_SHARED);
+        let result = read();
+        pg_sys::LWLockRelease(lock);
+        result
     }
 }

@@ -383,12 +383,12 @@ fn vacuum_finds_the_last_commit(a: &Arena) -> Result<()> {
 /// The server looks at interrupts after each one, also when others have been told of the commit.
 fn no_line_of_the_log_lets_a_cancel_in(a: &Arena) -> Result<()> {
     use nix::sys::signal::{Signal, kill};
-    super::row_waits::table(a, "e_told")?;
+    super::row_waits::table(a, "e_cancelled")?;
     let (writer, holder, origin) = (a.by_votes(1)?, a.by_votes(3)?, admin(a, 1)?);
     let (pid, peer) = (writer.backend()?, admin(a, 3)?);
-    holder.run("BEGIN; SELECT FROM e_told FOR UPDATE")?;
+    holder.run("BEGIN; SELECT FROM e_cancelled FOR UPDATE")?;
     let (written, signalled) = Arena::both(
-        || writer.run("UPDATE e_told SET v = 1"),
+        || writer.run("UPDATE e_cancelled SET v = 1"),
         || -> Result<()> {
             let holder = holder;
             let waits = || Ok(peer.run("SELECT FROM pg_locks WHERE NOT granted")?.pop());
@@ -407,5 +407,5 @@ fn no_line_of_the_log_lets_a_cancel_in(a: &Arena) -> Result<()> {
     );
     signalled?;
     written?;
-    a.expect("SELECT sum(v) FROM e_told", "10")
+    a.expect("SELECT sum(v) FROM e_cancelled", "10")
 }

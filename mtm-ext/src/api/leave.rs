@@ -138,6 +138,15 @@ fn drop_slots(own: &mut Member) {
          WHERE slot_name ~ '^mtm_(slot|copy)_[0-9]+$' AND active";
     const DROP: &str = "SELECT pg_catalog.pg_drop_replication_slot(slot_name) \
          FROM pg_catalog.pg_replication_slots WHERE slot_name ~ '^mtm_(slot|copy)_[0-9]+$'";
-    own.run(FREE, &[]);
-    own.run(DROP, &[]);
+    const ATTEMPTS: u32 = 20;
+    for attempt in 1..=ATTEMPTS {
+        own.run(FREE, &[]);
+        match own.conn.query(DROP, &[]) {
+            Ok(_) => return,
+            // A node that has not heard of it yet has connected again in between.
+            Err(ConnError::Server { sqlstate, .. })
+                if sqlstate == "55006" && attempt < ATTEMPTS => {}
+            Err(error) => members::failed(own.id, &error),
+        }
+    }
 }

@@ -10,8 +10,8 @@ use crate::torture::dice::Dice;
 use anyhow::{Context, Result, ensure};
 use mtm_node::definitions;
 
-/// Pairs that are run each time; each takes a second or two.
-const PAIRS: u64 = 30;
+/// Pairs that are run each time: two minutes' worth.
+const PAIRS: u64 = 100;
 
 pub(in crate::suite) const BEFORE: &str = "
     CREATE SCHEMA sr_other; GRANT ALL ON SCHEMA sr_other TO PUBLIC; SET search_path = sr;

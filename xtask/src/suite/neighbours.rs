@@ -482,7 +482,7 @@ fn no_other_schema_is_renamed(a: &Arena) -> Result<()> {
     first
         .run("BEGIN; ALTER SCHEMA nb_one RENAME TO nb_old; ALTER SCHEMA nb_two RENAME TO nb_one")?;
     let commit = || Ok(first.run("COMMIT").map(drop)?);
-    let done = super::row_waits::while_waits(
+    let done = super::row_waits::while_waits_here(
         a,
         1,
         &second,

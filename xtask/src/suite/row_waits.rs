@@ -70,14 +70,38 @@ pub(super) fn while_waits(
     sql: &str,
     meanwhile: impl FnOnce() -> Result<()>,
 ) -> Result<Result<Rows, SqlError>> {
+    while_shows(a, (node, "wait_event_type = 'Lock'"), session, sql, meanwhile)
+}
+
+/// The same for a statement that waits for a session of its own node. Before that its proxies may wait for a moment, to
+/// pass those of that session.
+pub(super) fn while_waits_here(
+    a: &Arena,
+    node: usize,
+    session: &Session,
+    sql: &str,
+    meanwhile: impl FnOnce() -> Result<()>,
+) -> Result<Result<Rows, SqlError>> {
+    while_shows(a, (node, "pg_blocking_pids(pid) <> '{}'"), session, sql, meanwhile)
+}
+
+/// The same with a condition on its row in `pg_stat_activity`.
+pub(super) fn while_shows(
+    a: &Arena,
+    (node, condition): (usize, &str),
+    session: &Session,
+    sql: &str,
+    meanwhile: impl FnOnce() -> Result<()>,
+) -> Result<Result<Rows, SqlError>> {
     let backend = session.backend()?;
     std::thread::scope(|scope| {
         let statement = scope.spawn(|| session.run(sql));
-        let query = format!("SELECT wait_event_type FROM pg_stat_activity WHERE pid = {backend}");
-        let waits = until("the statement waits for a lock", Duration::from_secs(20), || {
-            ensure!(!statement.is_finished(), "{sql} does not wait");
-            Ok((a.ask(node, &query)? == "Lock").then_some(()))
-        });
+        let query = format!("SELECT {condition} FROM pg_stat_activity WHERE pid = {backend}");
+        let waits =
+            until(&format!("the statement shows {condition}"), Duration::from_secs(20), || {
+                ensure!(!statement.is_finished(), "{sql} does not wait");
+                Ok((a.ask(node, &query)? == "t").then_some(()))
+            });
         // Also if that failed: the statement is to end.
         let ended = meanwhile();
         let outcome = statement.join().expect("no panic");

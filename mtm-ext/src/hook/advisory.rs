@@ -129,7 +129,7 @@ fn ask(me: usize, key: Key, mode: Mode, waits: bool) -> bool {
             row_locks::raise_timeout("A session of another node has the advisory lock.");
         }
         let next = [again, search].into_iter().chain(limit).min().unwrap_or(again);
-        proc::wait_for_lock(proc::Locked::Advisory, next.since(now));
+        proc::wait_for_lock(is_taken.then_some(proc::Locked::Advisory), None, next.since(now));
         proc::check_interrupts();
     }
 }

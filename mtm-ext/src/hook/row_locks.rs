@@ -148,7 +148,7 @@ impl Wait {
                 raise_timeout(&format!("A transaction of another node has locked the {what}."));
             }
             let next = limit.into_iter().fold(self.ask.min(self.search), Instant::min);
-            proc::wait_for_lock(proc::Locked::Row, next.since(now));
+            proc::wait_for_lock(is_taken.then_some(proc::Locked::Row), None, next.since(now));
             proc::check_interrupts();
         }
     }

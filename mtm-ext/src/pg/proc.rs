@@ -133,38 +133,28 @@ fn wait_as(event: u32, interest: Option<Interest>, timeout_us: Option<u64>) -> W
     Woken { latch, socket }
 }
 
-/// What a process waits for while others see it wait for a lock.
+/// What another node has locked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Locked {
     /// A row.
     Row,
+    /// A table or another object.
+    Table,
     /// An advisory lock.
     Advisory,
 }
 
-/// Waits for this process' latch or `timeout_us`, for others to see as a wait for a lock.
-pub fn wait_for_lock(what: Locked, timeout_us: u64) {
-    let kind = match what {
-        Locked::Row => pg_sys::LockTagType::LOCKTAG_TUPLE,
-        Locked::Advisory => pg_sys::LockTagType::LOCKTAG_ADVISORY,
+/// As [`wait`], for who has asked other nodes for a lock. Others see him wait for a lock once a node has said that it is
+/// `taken`, and not while answers are on their way.
+pub fn wait_for_lock(taken: Option<Locked>, interest: Option<Interest>, timeout_us: u64) {
+    use pg_sys::LockTagType::{LOCKTAG_ADVISORY, LOCKTAG_RELATION, LOCKTAG_TUPLE};
+    let event = match taken {
+        None => pg_sys::PG_WAIT_EXTENSION,
+        Some(Locked::Row) => pg_sys::PG_WAIT_LOCK | LOCKTAG_TUPLE,
+        Some(Locked::Table) => pg_sys::PG_WAIT_LOCK | LOCKTAG_RELATION,
+        Some(Locked::Advisory) => pg_sys::PG_WAIT_LOCK | LOCKTAG_ADVISORY,
     };
-    let events = pg_sys::WL_LATCH_SET | pg_sys::WL_EXIT_ON_PM_DEATH | pg_sys::WL_TIMEOUT;
-    let timeout = c_long::try_from(timeout_us.div_ceil(1000)).unwrap_or(c_long::MAX);
-    // SAFETY: MyLatch is this process' own latch.
-    unsafe {
-        let event = pg_sys::PG_WAIT_LOCK | kind;
-        pg_sys::WaitLatch(pg_sys::MyLatch, events as c_int, timeout, event);
-        pg_sys::ResetLatch(pg_sys::MyLatch);
-    }
-}
-
-/// Waits for this process' latch, a socket or `timeout_us`, for others to see as a wait for a table.
-pub fn wait_for_table(interest: Option<Interest>, timeout_us: u64) {
-    wait_as(
-        pg_sys::PG_WAIT_LOCK | pg_sys::LockTagType::LOCKTAG_RELATION,
-        interest,
-        Some(timeout_us),
-    );
+    wait_as(event, interest, Some(timeout_us));
 }
 
 /// Whether a socket is ready for what is to be waited for, or is broken.

@@ -3,7 +3,7 @@
 //! Time is no evidence of that. A statement waits in one of three ways, each with a proof:
 //!
 //! - for a lock of its own server, which says who has it;
-//! - for a row or an advisory lock of another node. Its wait event is the same while answers are on their way,
+//! - for a row or an advisory lock of another node. Its wait event is the same while the grant is on its way,
 //!   so it has to sleep through a round trip that began later on the same connections;
 //! - for a process that acts for it on another node, and waits for a lock there.
 //!

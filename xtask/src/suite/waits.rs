@@ -3,6 +3,8 @@
 
 use super::arena::{Arena, is_retryable};
 use super::checks;
+use super::row_waits::{table, while_shows};
+use crate::cluster::Kind;
 use crate::session::{Session, SqlError};
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -15,6 +17,7 @@ checks!("waits":
     equal_rows_of_one_node,
     lock_timeout_counts_on_other_nodes,
     lock_timeout_is_for_locks_only,
+    a_late_answer_is_no_lock,
     statement_timeout_ends_a_commit,
 );
 
@@ -233,4 +236,31 @@ fn index_build_and_schema_change(a: &Arena) -> Result<()> {
     })?;
     a.run(1, "UPDATE w_index SET v = 3")?;
     a.expect("SELECT v FROM w_index", "3")
+}
+
+/// Monitors take the wait event `Lock` for contention, and so do checks.
+fn a_late_answer_is_no_lock(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let patient = [("multimaster.heartbeat_recv_timeout", "60s")];
+    let own = Arena::new(a.cluster.another("late", &patient)?);
+    table(&own, "w_late")?;
+    let (session, slow) = (own.on(1)?, own.cluster.node(3)?);
+    for takes in ["SELECT FROM w_late FOR UPDATE", "SELECT pg_advisory_xact_lock(1)", "LOCK w_late"]
+    {
+        // The session has its proxies, and the table is not its node's alone.
+        session.run("BEGIN; LOCK w_late; COMMIT")?;
+        own.run(3, "UPDATE w_late SET v = v + 1")?;
+        own.same("SELECT sum(v) FROM w_late")?;
+        session.run("BEGIN")?;
+        slow.freeze();
+        let waits = "wait_event_type = 'Extension' AND query_start < now() - interval '200 ms'";
+        while_shows(&own, (1, waits), &session, takes, || {
+            slow.thaw();
+            Ok(())
+        })??;
+        session.run("COMMIT")?;
+    }
+    own.cluster.destroy()
 }

@@ -249,7 +249,7 @@ fn await_answers(since_waits: &mut Option<Instant>, first: &Place, need: Need) -
             (callbacks().search_users)();
         }
         let us = left.unwrap_or(LOOK_US).min(LOOK_US).min(search.since(now));
-        proc::wait_for_table(Some(interest), us);
+        proc::wait_for_lock(waiting.map(|_| proc::Locked::Table), Some(interest), us);
         proc::check_interrupts();
     }
 }

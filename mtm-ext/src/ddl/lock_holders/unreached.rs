@@ -38,7 +38,7 @@ impl Unreached {
             _ if is_late && waited >= ANSWER_US || waited >= PATIENCE_US => "55P03",
             _ => {
                 (callbacks().refuse_unless_online)();
-                proc::wait_for_table(None, PAUSE_US);
+                proc::wait_for_lock(Some(proc::Locked::Table), None, PAUSE_US);
                 return proc::check_interrupts();
             }
         };

@@ -381,18 +381,16 @@ fn route(
         // Before anybody hears of it: who knows the outcome has this behind him.
         shmem::header().promises.fetch_add(1, Ordering::Release);
     }
-    if matches!(
-        input,
-        Input::Visible(_)
-            | Input::Finished(_)
-            | Input::CommitDurable(_)
-            | Input::RecoveryDone(_)
-            | Input::Message {
-                message: PeerMessage::NotDecided(..) | PeerMessage::Decided(_, Decree::Abort),
-                ..
-            }
-    ) {
-        wakes.procs.extend(state.readers());
+    if let Input::Visible(gid)
+    | Input::Finished(gid)
+    | Input::CommitDurable(gid)
+    | Input::RecoveryDone(gid)
+    | Input::Message {
+        message: PeerMessage::NotDecided(gid, _) | PeerMessage::Decided(gid, Decree::Abort),
+        ..
+    } = input
+    {
+        wakes.procs.extend(state.readers(|awaited| awaited == shmem::Awaited::Named(gid)));
     }
     if let Input::RecoveryDone(gid) = input {
         state.notes.remove(&gid);

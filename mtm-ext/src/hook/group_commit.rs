@@ -232,8 +232,11 @@ pub(super) fn take_committed() -> Option<Gid> {
     let gid = COMMITTED.take()?;
     let readers: Vec<_> = shmem::node(|state| {
         state.mine().hidden = false;
-        let after = |reader: proc::ProcNo| state.backends[reader as usize].reads_after;
-        state.readers().filter(|one| after(*one).is_none_or(|it| it == proc::my_procno())).collect()
+        let is_this = |awaited| match awaited {
+            shmem::Awaited::Named(named) => named == gid,
+            shmem::Awaited::Hidden(process, _) => process == proc::my_procno(),
+        };
+        state.readers(is_this).collect()
     });
     readers.into_iter().for_each(proc::wake);
     Some(gid)

@@ -3,7 +3,7 @@
 
 use super::access;
 use crate::pg::callbacks::{About, IsSafe, Waited};
-use crate::pg::shmem::{self, Backend, NodeState};
+use crate::pg::shmem::{self, Awaited, Backend, NodeState};
 use crate::pg::{proc, session, xact};
 use crate::transaction::group_record;
 use crate::{identity, machine};
@@ -18,15 +18,6 @@ use mtm_paxos::commit::{CoordinatorState, ParticipantState};
 const ASK_US: u64 = 5_000;
 /// From then on it looks and asks as often.
 const ASK_AGAIN_US: u64 = 20_000;
-
-/// A transaction that a reader waits for.
-#[derive(Clone, Copy)]
-enum Awaited {
-    /// It has this name here.
-    Named(Gid),
-    /// A transaction of this process, committed together with others, has this number.
-    Hidden(proc::ProcNo, u32),
-}
 
 /// What is promised at this moment.
 struct Look {
@@ -209,39 +200,42 @@ fn wait(look: &Look) -> bool {
 fn wait_unless(came: Instant, left: &mut Vec<Awaited>, is_in_vain: impl Fn() -> bool) -> bool {
     let mut passed = false;
     loop {
-        let slow = shmem::node(|state| {
+        let waited = proc::now().since(came);
+        let questions = shmem::node(|state| {
             passed |= forget_ended(state, came, left);
-            state.read(!left.is_empty());
-            // They are woken in this order, so the last one tends to end last.
-            state.mine().reads_after = left.iter().rev().find_map(|awaited| match awaited {
-                Awaited::Hidden(process, _) => Some(*process),
-                Awaited::Named(_) => None,
-            });
-            let named = |awaited: &Awaited| match awaited {
-                Awaited::Named(gid) => Some(*gid),
-                Awaited::Hidden(..) => None,
-            };
-            let slow = |gid: Gid| state.node().is_some_and(|node| node.is_slow(&gid));
-            left.iter().filter_map(named).any(slow)
+            state.read(last_to_end(left));
+            questions(state, left, waited)
         });
         if left.is_empty() {
             return passed;
         }
-        let waited = proc::now().since(came);
-        let asks = slow || waited >= ASK_US;
-        if asks {
-            for awaited in &*left {
-                if let Awaited::Named(gid) = awaited {
-                    machine::feed(Input::ReaderWaits(*gid));
-                }
-            }
+        let asks = questions.is_some();
+        for gid in questions.into_iter().flatten() {
+            machine::feed(Input::ReaderWaits(gid));
         }
         proc::wait(None, Some(if asks { ASK_AGAIN_US } else { ASK_US - waited }));
         if proc::interrupted() || asks && is_in_vain() {
-            shmem::node(|state| state.read(false));
+            shmem::node(|state| state.read(None));
             return passed;
         }
     }
+}
+
+/// A reader needs the end of all, so one of them is enough to wake him. They end in this order as a rule.
+fn last_to_end(left: &[Awaited]) -> Option<Awaited> {
+    left.iter().rfind(|one| matches!(one, Awaited::Hidden(..))).or_else(|| left.last()).copied()
+}
+
+/// Those whose origins are to be asked by who has `waited` for so long; `None` if it is too early for that.
+fn questions(state: &mut NodeState, left: &[Awaited], waited: u64) -> Option<Vec<Gid>> {
+    let (node, now) = (state.node(), proc::now());
+    let named = left.iter().filter_map(|awaited| match awaited {
+        Awaited::Named(gid) => Some(*gid),
+        Awaited::Hidden(..) => None,
+    });
+    let is_slow = |gid| node.as_ref().is_some_and(|node| node.is_slow(&gid));
+    let is_due = |gid: &Gid| node.as_ref().is_some_and(|node| node.would_ask(now, *gid));
+    (waited >= ASK_US || named.clone().any(is_slow)).then(|| named.filter(is_due).collect())
 }
 
 /// Forgets those for which nobody waits any more who came at that time: whether some of them go on.

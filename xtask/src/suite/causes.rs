@@ -3,6 +3,7 @@
 use super::arena::{Arena, flat};
 use super::checks;
 use super::failing::admin;
+use crate::process::sleep_number;
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
@@ -10,12 +11,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::sync::mpsc::Sender;
 use std::thread::Scope;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 checks!("causes":
     no_effect_without_its_cause,
     nor_in_an_older_snapshot_of_the_statement,
     nor_in_a_deferred_snapshot,
+    other_commits_wake_no_reader,
     a_new_table_takes_rows_where_it_is_seen,
     no_effect_without_its_schema_change,
     a_large_object_is_dropped_everywhere,
@@ -128,6 +130,37 @@ fn finds_cause(a: &Arena, table: &str, reader: &Session, query: &str) -> Result<
 
 fn no_effect_without_its_cause(a: &Arena) -> Result<()> {
     finds_cause(a, "ca_plain", &a.on(3)?, &table(a, "ca_plain")?)
+}
+
+/// Each commit would cost as much more as readers wait.
+fn other_commits_wake_no_reader(a: &Arena) -> Result<()> {
+    /// A reader who waits looks by himself every 20 ms, and sleeps a few times for other reasons.
+    const LOOK_MS: u128 = 10;
+    const OTHERS: u128 = 20;
+    let (both, reader, writer) = (table(a, "ca_woken")?, a.on(3)?, a.on(2)?);
+    table(a, "ca_others")?;
+    reader.run(&both)?;
+    let pid = reader.one("SELECT pg_backend_pid()")?.parse()?;
+    let sleeps = || until("the reader sleeps", PATIENCE, || Ok(sleep_number(pid)));
+    for _ in 0..ROUNDS {
+        let (before, begun) = (sleeps()?, Instant::now());
+        let commits = std::thread::scope(|scope| {
+            let (read, commits) = with_cause_behind(a, "ca_woken", || {
+                let (read, mut commits) = (scope.spawn(|| reader.run(&both)), 0);
+                while !read.is_finished() && commits < 200 {
+                    writer.run("UPDATE ca_others SET v = v + 1 WHERE k = 'x'")?;
+                    commits += 1;
+                }
+                Ok((read, commits))
+            })?;
+            read.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            anyhow::Ok(commits)
+        })?;
+        let (slept, ms) = (sleeps()? - before, begun.elapsed().as_millis());
+        let is_few = u128::from(slept) <= OTHERS + ms / LOOK_MS;
+        ensure!(is_few, "he woke {slept} times in {ms} ms, beside {commits} commits");
+    }
+    Ok(())
 }
 
 /// A function has waited with a snapshot of its own, before that of the statement is used.

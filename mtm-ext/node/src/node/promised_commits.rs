@@ -64,17 +64,21 @@ impl Node<'_> {
         }
     }
 
-    /// A reader has waited for a while: its origin may not be able to decide it soon. Only in the
-    /// transaction's own generation does its origin know whether it is decided.
-    pub(super) fn ask_for_reader(&mut self, now: Instant, gid: Gid, out: &mut Outbox<Effect>) {
-        let asks = self.in_its_generation(gid) || self.planted(Bug::AsksLater);
-        let Some(entry) = self.table.get(&gid).filter(|entry| asks && self.is_promised(entry))
-        else {
-            return;
-        };
+    /// Whether [`Input::ReaderWaits`](super::Input::ReaderWaits) would send a question now. Only in the transaction's own
+    /// generation does its origin know whether it is decided.
+    pub fn would_ask(&self, now: Instant, gid: Gid) -> bool {
         // Answers to earlier questions are of no use for who came later.
-        let is_asked = entry.asked > entry.not_decided && now.since(entry.asked) < ASK_AGAIN_US;
-        if gid.origin == self.me() || is_asked {
+        let is_asked = |entry: &Entry| {
+            entry.asked > entry.not_decided && now.since(entry.asked) < ASK_AGAIN_US
+        };
+        gid.origin != self.me()
+            && (self.in_its_generation(gid) || self.planted(Bug::AsksLater))
+            && self.table.get(&gid).is_some_and(|entry| self.is_promised(entry) && !is_asked(entry))
+    }
+
+    /// A reader has waited for a while: its origin may not be able to decide it soon.
+    pub(super) fn ask_for_reader(&mut self, now: Instant, gid: Gid, out: &mut Outbox<Effect>) {
+        if !self.would_ask(now, gid) {
             return;
         }
         if let Some(entry) = self.table.get_mut(&gid) {

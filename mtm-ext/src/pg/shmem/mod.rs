@@ -23,7 +23,9 @@ mod workers;
 
 pub use header::{Header, Peer};
 pub use layout::{init, is_there};
-pub use notes::{Backend, Contested, Follower, Locked, NodeState, Note, Pause, RefusalCopy};
+pub use notes::{
+    Awaited, Backend, Contested, Follower, Locked, NodeState, Note, Pause, RefusalCopy,
+};
 pub use text::Text;
 pub use workers::WorkerSlot;
 

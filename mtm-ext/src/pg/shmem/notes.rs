@@ -144,10 +144,17 @@ pub struct Backend {
     pub changes: Option<(u32, u64)>,
     /// The tables that it has locked, if it may go with others that a crash leaves prepared.
     pub locked: Option<Locked>,
-    /// It reads, and waits for what is promised.
-    pub reads: bool,
-    /// If so, a process whose hidden transaction is among that: the end of no other one lets it go on.
-    pub reads_after: Option<ProcNo>,
+    /// It reads, and waits for what is promised. This is among that: the end of no other one lets it go on.
+    pub reads: Option<Awaited>,
+}
+
+/// A transaction that a reader waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Awaited {
+    /// It has this name here.
+    Named(Gid),
+    /// A transaction of this process, committed together with others, has this number.
+    Hidden(ProcNo, u32),
 }
 
 /// A few tables; the other places are 0.
@@ -244,8 +251,7 @@ impl Backend {
         hidden: false,
         changes: None,
         locked: None,
-        reads: false,
-        reads_after: None,
+        reads: None,
     };
 }
 
@@ -407,7 +413,7 @@ impl NodeState {
     /// After this process has changed its place.
     fn note_busy(&mut self) {
         let (at, mine) = (proc::my_procno() as usize, self.mine());
-        let is_busy = mine.reads || mine.gid.is_some() || mine.changes.is_some();
+        let is_busy = mine.reads.is_some() || mine.gid.is_some() || mine.changes.is_some();
         self.busy[at / 64] =
             self.busy[at / 64] & !(1 << (at % 64)) | u64::from(is_busy) << (at % 64);
     }
@@ -605,16 +611,16 @@ impl NodeState {
         }
     }
 
-    /// Whether this process reads, and waits.
-    pub fn read(&mut self, reads: bool) {
-        if core::mem::replace(&mut self.mine().reads, reads) != reads {
+    /// Whether this process reads, and whose end is to wake it.
+    pub fn read(&mut self, after: Option<Awaited>) {
+        if core::mem::replace(&mut self.mine().reads, after).is_some() != after.is_some() {
             self.note_busy();
         }
     }
 
-    /// Readers who wait.
-    pub fn readers(&self) -> impl Iterator<Item = ProcNo> {
-        self.busy().filter(|(_, b)| b.reads).map(|(at, _)| at)
+    /// Readers who are to be woken at the end of such a transaction.
+    pub fn readers(&self, is_it: impl Fn(Awaited) -> bool) -> impl Iterator<Item = ProcNo> {
+        self.busy().filter(move |(_, b)| b.reads.is_some_and(&is_it)).map(|(at, _)| at)
     }
 
     /// This process' place.

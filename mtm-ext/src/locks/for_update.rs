@@ -7,13 +7,10 @@
 
 use crate::locks::row_wait;
 use crate::locks::shared_rows::{is_shared, strength};
-use crate::pg::{compat, next_hook, session, sys, xact};
-use crate::transaction::wal_records::LogRecord;
-use crate::transaction::{group_record, statement_hooks, writes_past_cluster};
+use crate::pg::{compat, next_hook, session, xact};
+use crate::transaction::{group_record, lock_record, statement_hooks, writes_past_cluster};
 use core::ffi::{CStr, c_int, c_void};
 use core::sync::atomic::{AtomicPtr, Ordering};
-use mtm_logrep::lock::RowLock;
-use mtm_logrep::row::Strength;
 use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, NodeTag};
 
@@ -177,41 +174,12 @@ unsafe extern "C-unwind" fn note(node: *mut pg_sys::LockRowsState) {
                 (*mark).rti,
             );
             if !slot.is_null() && u32::from((*slot).tts_flags) & pg_sys::TTS_FLAG_EMPTY == 0 {
-                write(strength, (*mark).relation, slot);
+                // By this lock a refusal knows whose values it may show. A cursor's own would end with the cursor's failure.
+                let (table, owner) =
+                    ((*(*mark).relation).rd_id, pg_sys::CurTransactionResourceOwner);
+                xact::lock_again(table, pg_sys::RowShareLock, owner);
+                lock_record::write(strength, (*mark).relation, slot);
             }
         }
-    }
-}
-
-/// # Safety
-/// The slot holds a row of the open relation.
-unsafe fn write(strength: Strength, relation: pg_sys::Relation, slot: *mut pg_sys::TupleTableSlot) {
-    use pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_IDENTITY_KEY as IDENTITY;
-    // SAFETY: the caller's promise; the slot's arrays have as many elements as the table columns.
-    unsafe {
-        pg_sys::slot_getallattrs(slot);
-        let key = pg_sys::RelationGetIndexAttrBitmap(relation, IDENTITY);
-        // The slot keeps its own. The table's may be replaced whenever a lock is taken.
-        let desc = (*slot).tts_tupleDescriptor;
-        let n = (*desc).natts as usize;
-        let mut nulls = core::slice::from_raw_parts((*slot).tts_isnull, n).to_vec();
-        if !key.is_null() {
-            for (i, null) in nulls.iter_mut().enumerate() {
-                let member = i as c_int + 1 - pg_sys::FirstLowInvalidHeapAttributeNumber;
-                *null |= !pg_sys::bms_is_member(member, key);
-            }
-            pg_sys::bms_free(key);
-        }
-        let mut row = pg_sys::heap_form_tuple(desc, (*slot).tts_values, nulls.as_mut_ptr());
-        if u32::from((*(*row).t_data).t_infomask) & pg_sys::HEAP_HASEXTERNAL != 0 {
-            let flat = sys::toast_flatten_tuple(row, desc);
-            pg_sys::heap_freetuple(core::mem::replace(&mut row, flat));
-        }
-        let bytes = core::slice::from_raw_parts((*row).t_data.cast::<u8>(), (*row).t_len as usize);
-        let table = (*relation).rd_id.to_u32();
-        // By this lock a refusal knows whose values it may show. A cursor's own would end with the cursor's failure.
-        xact::lock_again(table.into(), pg_sys::RowShareLock, pg_sys::CurTransactionResourceOwner);
-        LogRecord::Lock(RowLock { strength, table, row: bytes }).write();
-        pg_sys::heap_freetuple(row);
     }
 }

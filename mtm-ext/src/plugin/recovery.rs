@@ -8,6 +8,7 @@
 //! Pieces of a transaction leave as they are made, so that one of any size needs little memory;
 //! what they belong to is said after the last.
 
+use super::locks;
 use super::memory::give_back;
 use super::shared::{
     Context, PIECE_BYTES, Txn, encode_row, plugin, send, take_ddl, take_marker, user_prepared,
@@ -15,14 +16,14 @@ use super::shared::{
 };
 use super::state::Prepared;
 use crate::pg::reorder_buffer as flags;
-use crate::pg::walscan;
+use crate::pg::{session, walscan};
 use crate::rows::Encoded;
 use crate::transaction::commit_record;
 use core::ffi::{CStr, c_char, c_int};
 use mtm_core::{Gid, Lsn};
 use mtm_logrep::announcement::{
-    Announcement, DDL_PREFIX, KEPT_PREFIX, MARKER_PREFIX, PARALLEL_SAFE_PREFIX, PREFIX,
-    SYNCPOINT_PREFIX, USER_PREFIX, USER_PREPARED_PREFIX,
+    Announcement, DDL_PREFIX, KEPT_PREFIX, LOCK_PREFIX, MARKER_PREFIX, PARALLEL_SAFE_PREFIX,
+    PREFIX, SYNCPOINT_PREFIX, USER_PREFIX, USER_PREPARED_PREFIX,
 };
 use mtm_logrep::ddl::Rows;
 use mtm_logrep::early::Early;
@@ -30,6 +31,7 @@ use mtm_logrep::journal::{self, Forgotten, ParallelSafe, UserPrepared, UserWork}
 use mtm_logrep::kept::Kept;
 use mtm_logrep::row::RowWriter;
 use mtm_logrep::stream::StreamMessage;
+use mtm_node::protocol::Protocol;
 use pgrx::{PgSqlErrorCode, ereport, pg_sys};
 
 /// Length of the head of [`StreamMessage::ReplayPiece`].
@@ -199,6 +201,7 @@ unsafe extern "C-unwind" fn message(
                 take_ddl(plugin(ctx), content);
                 send_pieces(ctx, PIECE_BYTES);
             }
+            LOCK_PREFIX if transactional => row_lock(ctx, content),
             USER_PREFIX if transactional => {
                 RowWriter::new(&mut plugin(ctx).buffer).user(content);
                 send_pieces(ctx, PIECE_BYTES);
@@ -211,6 +214,23 @@ unsafe extern "C-unwind" fn message(
             SYNCPOINT_PREFIX if !transactional => syncpoint(ctx, Lsn(lsn), content),
             PREFIX if !transactional => announced(ctx, Lsn(lsn), content),
             _ => {}
+        }
+    }
+}
+
+/// What is committed needs no locks. What is prepared may stay so for as long as its user likes.
+///
+/// # Safety
+/// Within the callback of a transactional message, with its content.
+unsafe fn row_lock(ctx: Context, content: &[u8]) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let plugin = plugin(ctx);
+        // An earlier release would stay out for a row that it does not find.
+        if plugin.recovery.prepared.is_some() && session::writes(Protocol::THIRD) {
+            // So would this one for a key that cannot be written.
+            let _ = locks::take(plugin, plugin.said.rows(), content);
+            send_pieces(ctx, PIECE_BYTES);
         }
     }
 }

@@ -27,6 +27,7 @@ use crate::pg::memory::memory_context;
 use crate::pg::rights::User;
 use crate::pg::xact;
 use crate::rows::function_rights::Settings;
+use crate::transaction::lock_record;
 use crate::transaction::prepared::Work;
 use crate::transaction::wal_records::LogRecord;
 
@@ -62,6 +63,8 @@ pub struct Applier {
     rewriting: usize,
     /// The transaction is committed elsewhere.
     is_committed: bool,
+    /// It locks no rows but those that it changes.
+    skips_locks: bool,
     /// It has changed the schema.
     has_statements: bool,
     /// Descriptions of tables whose rows do without new indexes that call functions.
@@ -105,6 +108,7 @@ impl Applier {
             owners_path: None,
             rewriting: 0,
             is_committed: false,
+            skips_locks: false,
             has_statements: false,
             failing: HashSet::new(),
             changed: keys::Changed::default(),
@@ -128,6 +132,7 @@ impl Applier {
         self.rewriting = 0;
         crate::ddl::forget_emptied();
         self.is_committed = false;
+        self.skips_locks = false;
         self.has_statements = false;
         self.pending.begin();
         self.changed = keys::Changed::default();
@@ -142,6 +147,12 @@ impl Applier {
     pub fn unchecked(&mut self) {
         self.is_committed = true;
         self.pending.switch_off();
+    }
+
+    /// This transaction comes from a donor. Nothing is checked, but it may need the `locks` that members have.
+    pub fn replays(&mut self, locks: bool) {
+        (self.is_committed, self.skips_locks) = (true, !locks);
+        if locks { self.pending.only_lock_parents() } else { self.pending.switch_off() }
     }
 
     /// Functions of a table have failed, perhaps those of an index that was rolled back with its rows. Further tries take
@@ -208,6 +219,7 @@ impl Applier {
                     pushed.unwrap_or_else(|e| error::malformed(&e));
                     continue;
                 }
+                Step::Lock { .. } if self.skips_locks => continue,
                 Step::Lock { table, strength, old } => {
                     self.lock(table, strength, old);
                     continue;
@@ -436,6 +448,8 @@ impl Applier {
                     break;
                 }
             }
+            // For whoever recovers from this node, if a user prepares the transaction.
+            lock_record::write(strength, open.rel, open.local);
         }
         self.row_ends(table, open);
     }

@@ -342,12 +342,16 @@ impl RowEncoder {
             if !plan.skip && plan.identity != Identity::Nothing {
                 self.old.take(row, relation);
                 let number = self.blob.introduce(relation, plan, out);
+                let whole = out.len();
                 let mut w = RowWriter::new(out);
                 w.lock(number, strength);
                 encoded = unless_unwritable(|| {
                     put_old(&mut w, plan, &self.old);
                     Ok(Encoded::Appended)
                 });
+                if encoded.is_err() {
+                    out.truncate(whole);
+                }
             }
             pg_sys::MemoryContextSwitchTo(before);
             pg_sys::MemoryContextReset(self.scratch);

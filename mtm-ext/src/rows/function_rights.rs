@@ -148,6 +148,21 @@ pub(crate) fn refuse_left() {
     }
 }
 
+/// As long as it lives, functions are [left](leave_functions) in any process.
+pub(super) struct Refused(bool);
+
+impl Refused {
+    pub(super) fn begin() -> Self {
+        Self(LEAVES.swap(true, Relaxed))
+    }
+}
+
+impl Drop for Refused {
+    fn drop(&mut self) {
+        leave_functions(self.0);
+    }
+}
+
 /// After an ERROR: whether it was that one.
 pub(crate) fn has_left_functions() -> bool {
     LEFT.take()

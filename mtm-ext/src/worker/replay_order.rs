@@ -5,7 +5,7 @@
 //! What has been begun in the machine's table stays here until it is durable: then the machine hears
 //! of it, and only then may the donor's log be let go.
 
-use super::spill::{self, Rows, Task};
+use super::spill::{self, Task};
 use crate::machine;
 use crate::pg::{bgworker, proc, sqlrun, wal};
 use crate::rows::Catalog;
@@ -231,15 +231,8 @@ impl Drop for Lineup {
 /// What the rows of a transaction touch; `None` if they cannot be read: whoever applies them says
 /// what is wrong.
 fn trace(catalog: &mut Catalog, task: &Task) -> Option<Footprint> {
-    let mut tracer = Tracer::new();
-    let mut part = |rows: &[u8]| tracer.part(rows, |relation| catalog.rules(relation)).is_ok();
-    let read = match spill::decode(&task.bytes).ok()?.1 {
-        Rows::Memory(rows) => part(rows),
-        Rows::File(name) => {
-            let mut intact = true;
-            spill::replay(name, |piece| intact &= part(piece)).is_ok() && intact
-        }
-        Rows::Early(..) => false,
-    };
-    read.then(|| tracer.finish())
+    let (mut tracer, mut intact) = (Tracer::new(), true);
+    let part =
+        |rows: &[u8]| intact &= tracer.part(rows, |relation| catalog.rules(relation)).is_ok();
+    (spill::each_replayed_part(&task.bytes, part) && intact).then(|| tracer.finish())
 }

@@ -316,6 +316,18 @@ pub fn decode(bytes: &[u8]) -> Result<(Gid, Rows<'_>), DecodeError> {
     Ok((gid, rows))
 }
 
+/// Gives the rows of a task that has come from a donor to `part`, cut between messages; `false` if they cannot be read.
+pub fn each_replayed_part(task: &[u8], mut part: impl FnMut(&[u8])) -> bool {
+    match decode(task) {
+        Ok((_, Rows::Memory(rows))) => {
+            part(rows);
+            true
+        }
+        Ok((_, Rows::File(name))) => replay(name, part).is_ok(),
+        Ok((_, Rows::Early(..))) | Err(_) => false,
+    }
+}
+
 /// Gives each piece of a spill file to `piece`.
 ///
 /// # Errors

@@ -1,7 +1,10 @@
 //! Users' prepared transactions hold up whom they would on one server, and nobody else.
 
+use super::absent_node::frozen;
 use super::arena::Arena;
 use super::checks;
+use super::failing::{all_are_online, said_since};
+use super::failover::go_on_without;
 use super::row_waits::table;
 use super::value_waits::fails;
 use crate::server::DATABASE;
@@ -14,6 +17,10 @@ checks!("prepared_locks":
     a_key_share_passes_a_version_that_comes_first,
     readers_do_not_wait_for_a_prepare,
     a_new_node_is_refused_before_sequences_are_locked,
+    a_returning_node_takes_them,
+    whoever_its_donor_is,
+    its_own_session_makes_way,
+    an_endless_cast_keeps_no_node_out,
 );
 
 /// Two branches of one transaction: neither can wait for the other's end.
@@ -79,4 +86,84 @@ fn a_new_node_is_refused_before_sequences_are_locked(a: &Arena) -> Result<()> {
     let said = own.on(1)?.refused(&add)?.to_string();
     ensure!(said.contains("pl_open"), "{said}");
     own.cluster.destroy()
+}
+
+/// Makes a table of parents and one of children. Returns a transaction that has the first five rows, each in its way.
+fn family(a: &Arena, name: &str) -> Result<String> {
+    table(a, name)?;
+    a.run(1, &format!("CREATE TABLE {name}_child(id int PRIMARY KEY REFERENCES {name})"))?;
+    let kinds = ["KEY SHARE", "SHARE", "NO KEY UPDATE", "UPDATE"].into_iter().zip(2..);
+    let locks: Vec<_> =
+        kinds.map(|(kind, id)| format!("SELECT FROM {name} WHERE id = {id} FOR {kind};")).collect();
+    Ok(format!(
+        "BEGIN; INSERT INTO {name}_child VALUES (1); {}
+         SAVEPOINT s; SELECT FROM {name} WHERE id = 6 FOR UPDATE; ROLLBACK TO s;
+         PREPARE TRANSACTION '{name}'",
+        locks.concat()
+    ))
+}
+
+/// Node 3 has the locks of [`family`], no stronger ones, and none after their end.
+fn has_its_locks(a: &Arena, name: &str) -> Result<()> {
+    let taken = |kind: &str| {
+        let free = format!("SELECT id FROM {name} FOR {kind} SKIP LOCKED");
+        a.ask(3, &format!("SELECT id FROM {name} WHERE id NOT IN ({free}) ORDER BY 1"))
+    };
+    let found = ["UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE"].map(taken);
+    a.run(3, &format!("COMMIT PREPARED '{name}'"))?;
+    let found = found.into_iter().collect::<Result<Vec<_>>>()?;
+    ensure!(found == ["1;2;3;4;5", "3;4;5", "4;5", "5"], "rows that cannot be locked: {found:?}");
+    ensure!(taken("UPDATE")?.is_empty(), "rows are still locked");
+    Ok(())
+}
+
+/// It may be the only node that is left, and must not let the parent go then.
+fn a_returning_node_takes_them(a: &Arena) -> Result<()> {
+    let prepare = family(a, "pl_back")?;
+    frozen(a, || go_on_without(a, 3).and_then(|()| a.run(1, &prepare).map(drop)))?;
+    has_its_locks(a, "pl_back")
+}
+
+/// The origin is gone, so they come from a node that has only applied them.
+fn whoever_its_donor_is(a: &Arena) -> Result<()> {
+    let prepare = family(a, "pl_third")?;
+    let (origin, absent) = (a.cluster.node(1)?, a.cluster.node(3)?);
+    absent.freeze();
+    let prepared = go_on_without(a, 3).and_then(|()| a.run(1, &prepare)).and(origin.kill());
+    absent.thaw();
+    prepared?;
+    go_on_without(a, 1)?;
+    let has = has_its_locks(a, "pl_third");
+    origin.start()?;
+    all_are_online(a).and(has)
+}
+
+fn its_own_session_makes_way(a: &Arena) -> Result<()> {
+    let (prepare, holder) = (family(a, "pl_way")?, a.on(3)?);
+    holder.run("BEGIN; SELECT FROM pl_way FOR UPDATE")?;
+    frozen(a, || go_on_without(a, 3).and_then(|()| a.run(1, &prepare).map(drop)))?;
+    has_its_locks(a, "pl_way")
+}
+
+/// To find the parent takes a user's function. What is prepared elsewhere must be prepared here whatever that does.
+fn an_endless_cast_keeps_no_node_out(a: &Arena) -> Result<()> {
+    table(a, "pl_cast")?;
+    let three = a.cluster.node(3)?;
+    let (port, logged) = (three.port, std::fs::metadata(&three.log)?.len());
+    a.run(
+        1,
+        &format!(
+            "CREATE TYPE pl_key AS ENUM ('1');
+             CREATE FUNCTION pl_number(pl_key) RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN
+               WHILE current_setting('port') = '{port}' LOOP END LOOP; RETURN 1; END $$;
+             CREATE CAST (pl_key AS int) WITH FUNCTION pl_number AS IMPLICIT;
+             CREATE TABLE pl_cast_child(id int PRIMARY KEY, parent pl_key REFERENCES pl_cast)"
+        ),
+    )?;
+    let prepare = "BEGIN; INSERT INTO pl_cast_child VALUES (1, '1'); PREPARE TRANSACTION 'pl_cast'";
+    frozen(a, || go_on_without(a, 3).and_then(|()| a.run(1, prepare).map(drop)))?;
+    a.run(3, "COMMIT PREPARED 'pl_cast'")?;
+    ensure!(said_since(three, logged, "only its changed rows locked")? == 1, "no warning");
+    a.expect("SELECT count(*) FROM pl_cast_child", "1")?;
+    a.run(1, "DROP TABLE pl_cast_child; DROP TYPE pl_key CASCADE").map(drop)
 }

@@ -7,6 +7,7 @@ use super::failing::{admin, said_since};
 use super::failover::{GO_ON_WITHIN, all_is_well, all_online};
 use super::load::{Plan, under_load};
 use super::older_state::snapshot_of;
+use super::value_waits::fails;
 use crate::cluster::{Cluster, Kind};
 use crate::server::{DATABASE, Server};
 use crate::wait::until;
@@ -20,6 +21,7 @@ checks!("referee":
     a_copy_gets_no_grant,
     different_referees_are_not_asked,
     rows_without_identity_keep_nobody_out,
+    a_prepared_child_keeps_its_parent,
 );
 
 const WITHIN: Duration = Duration::from_secs(30);
@@ -267,5 +269,28 @@ fn different_referees_are_not_asked(a: &Arena) -> Result<()> {
     ensure!(duo.grant()?.is_empty(), "node 1 has a grant");
     names_other(1)?;
     duo.writes(1, 1)?;
+    duo.end()
+}
+
+/// The node that goes on alone was away when it was prepared.
+fn a_prepared_child_keeps_its_parent(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let duo = Duo::start(a, "child")?;
+    duo.nodes.run(1, "CREATE TABLE child(id int PRIMARY KEY REFERENCES duo)")?;
+    duo.node(2)?.kill()?;
+    duo.writes(1, 1)?;
+    duo.nodes.run(1, "BEGIN; INSERT INTO child VALUES (1); PREPARE TRANSACTION 'child'")?;
+    duo.node(2)?.start()?;
+    all_online(&duo.nodes)?;
+    duo.is_cleaned()?;
+    duo.node(1)?.kill()?;
+    duo.writes(2, 2)?;
+    let (alone, delete) = (duo.nodes.on(2)?, "DELETE FROM duo WHERE id = 1");
+    alone.run("SET lock_timeout = '200ms'")?;
+    fails(&alone, delete, "55P03")?;
+    alone.run("COMMIT PREPARED 'child'")?;
+    fails(&alone, delete, "23503")?;
     duo.end()
 }

@@ -26,6 +26,7 @@ use pgrx::pg_sys::{self, Oid};
 pub(super) use rules::{Rule, is_of_parent, rules};
 
 use super::custom_settings::on_peer;
+use super::function_rights;
 use super::invalidation::may_be_stale;
 use super::open_table::Open;
 use crate::pg::catalog;
@@ -147,6 +148,8 @@ pub(super) struct Pending {
     constraints: HashMap<u32, Constraint>,
     /// The origin's session had these checks switched off.
     unchecked: bool,
+    /// See [`Self::only_lock_parents`].
+    only_parents: bool,
     /// The rows that come now were written in replica mode.
     is_replica: bool,
 }
@@ -158,6 +161,7 @@ impl Pending {
         self.suspects.clear();
         self.moving.clear();
         self.unchecked = false;
+        self.only_parents = false;
         self.is_replica = false;
     }
 
@@ -165,6 +169,12 @@ impl Pending {
     pub(super) fn switch_off(&mut self) {
         self.begin();
         self.unchecked = true;
+    }
+
+    /// Others have checked this transaction, and its parents are to stay. An ERROR if finding one takes a user's
+    /// function: no origin waits that could end it.
+    pub(super) const fn only_lock_parents(&mut self) {
+        self.only_parents = true;
     }
 
     /// Whether the rows that follow were written in replica mode.
@@ -319,7 +329,8 @@ impl Pending {
     /// # Safety
     /// The table is open.
     unsafe fn add(&mut self, open: &Open, rule: &Rule, row: pg_sys::ItemPointerData) {
-        if !self.unchecked && rule.fires(self.is_replica) {
+        let is_wanted = !self.unchecked && (!self.only_parents || rule.want == Want::Parent);
+        if is_wanted && rule.fires(self.is_replica) {
             // SAFETY: the caller's promise.
             unsafe { self.group(open, rule) }.rows.push(row);
         }
@@ -357,6 +368,9 @@ impl Pending {
         // SAFETY: the caller's promise.
         unsafe {
             self.check(|_| true);
+            if self.only_parents {
+                return;
+            }
             for table in core::mem::take(&mut self.suspects) {
                 checking(|| table.check(&mut self.plans));
             }
@@ -368,6 +382,7 @@ impl Pending {
             return;
         }
         let mut groups = core::mem::take(&mut self.groups);
+        let _refused = self.only_parents.then(function_rights::Refused::begin);
         // SAFETY: the caller's promise.
         unsafe {
             checking(|| {

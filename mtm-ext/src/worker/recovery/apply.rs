@@ -1,6 +1,7 @@
 //! Committing here what the donor has committed, until that has worked.
 
 use super::Replay;
+use super::prepared_locks::is_prepared_by_user;
 use crate::health::{self, Cause};
 use crate::pg::bgworker::{self, Caught};
 use crate::pg::{proc, shmem, sqlrun, wal, xact};
@@ -37,12 +38,13 @@ impl Replay {
     pub(super) fn replay_here(&mut self, place: Place, first: bool) {
         let gid = self.lineup.at(place).gid;
         let bytes = core::mem::take(&mut self.lineup.task_mut(place).bytes);
-        let apply = |replay: &mut Self| replay.apply_here(&gid, &bytes);
+        let apply = |replay: &mut Self, locks| replay.apply_here(&gid, &bytes, locks);
         let done = if first {
-            self.until_done(apply);
+            // An operation on a user's transaction runs alone, as a schema change does.
+            self.until_done(self.lineup.changes_schema() && is_prepared_by_user(&bytes), apply);
             true
         } else {
-            self.once(apply).is_ok()
+            self.once(|replay| apply(replay, false)).is_ok()
         };
         self.lineup.task_mut(place).bytes = bytes;
         match done {
@@ -70,7 +72,10 @@ impl Replay {
 
     /// As [`Self::once`]. Whether a value fits into an index depends on its compression, and those who have committed it
     /// may have had another default than this process.
-    fn with_each_compression(&mut self, mut body: impl FnMut(&mut Self)) -> Result<(), Caught> {
+    pub(super) fn with_each_compression(
+        &mut self,
+        mut body: impl FnMut(&mut Self),
+    ) -> Result<(), Caught> {
         match self.once(&mut body) {
             Err(caught) if &caught.sqlstate == b"54000" => {
                 bgworker::with_other_compression(|| self.once(body)).unwrap_or(Err(caught))
@@ -80,12 +85,12 @@ impl Replay {
     }
 
     /// What the donor has committed must be committed here. As long as it cannot be, this node
-    /// stays out of the cluster and says why.
-    pub(super) fn until_done(&mut self, mut body: impl FnMut(&mut Self)) {
+    /// stays out of the cluster and says why. `body` is told whether to take its `locks`.
+    pub(super) fn until_done(&mut self, locks: bool, mut body: impl FnMut(&mut Self, bool)) {
         let mut withdrawn = false;
         let (mut tries, mut since) = (0, proc::now());
         let (mut failures, began) = (0, since);
-        while let Err(caught) = self.with_each_compression(&mut body) {
+        while let Err(caught) = self.with_locks_or_without(locks, &mut body) {
             // It takes as long each time.
             let exceeded = function_timeout::is_exceeded();
             if exceeded && gives_up_indexes(&mut self.applier) {
@@ -188,9 +193,9 @@ impl Replay {
 
     /// Replays a transaction in this process. An operation on a user's transaction is done to its
     /// end.
-    fn apply_here(&mut self, gid: &Gid, task: &[u8]) {
+    fn apply_here(&mut self, gid: &Gid, task: &[u8], locks: bool) {
         prepared::begin();
-        let Some(work) = apply_rows(&mut self.applier, gid, task) else {
+        let Some(work) = apply_rows(&mut self.applier, gid, task, locks) else {
             commit_record::mark_origin(Lsn(0));
             return prepared::commit();
         };
@@ -239,7 +244,7 @@ impl Replay {
 pub fn apply_committed(applier: &mut Applier, gid: &Gid, task: &[u8], done: impl FnOnce()) {
     xact::act_as_worker();
     xact::begin();
-    if apply_rows(applier, gid, task).is_some() {
+    if apply_rows(applier, gid, task, false).is_some() {
         bgworker::raise("55P03", "left to the receiver", "");
     }
     commit_record::mark_origin(Lsn(0));
@@ -262,15 +267,19 @@ fn gives_up_indexes(applier: &mut Applier) -> bool {
             || !rows::shared_caches::do_without_differences(true))
 }
 
-pub(super) fn apply_rows(applier: &mut Applier, gid: &Gid, task: &[u8]) -> Option<Work> {
+pub(super) fn apply_rows(
+    applier: &mut Applier,
+    gid: &Gid,
+    task: &[u8],
+    locks: bool,
+) -> Option<Work> {
     ddl::replay_begins(gid);
     ddl::set_replays(true);
     commit_record::mark_origin(Lsn(0));
     crate::hook::commit::write_marker(gid);
     commit_record::mark_rows_of(gid.origin);
     applier.begin();
-    // They were checked where it was committed.
-    applier.unchecked();
+    applier.replays(locks);
     // The rows came before the name.
     match spill::decode(task) {
         Ok((_, rows)) => apply_all(applier, gid, rows, &mut crate::hook::replay_ddl),

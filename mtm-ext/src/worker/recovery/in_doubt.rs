@@ -2,6 +2,7 @@
 //! holds it, too, from there on.
 
 use super::apply::apply_rows;
+use super::prepared_locks::is_prepared_by_user;
 use super::{Replay, is_undecided};
 use crate::hook::advisory;
 use crate::pg::shmem;
@@ -83,9 +84,9 @@ impl Replay {
             let Some(bytes) = self.held.get(gid).map(|task| task.bytes.clone()) else {
                 pgrx::error!("rows of in-doubt transaction {gid} have not come from the donor");
             };
-            self.until_done(|replay| {
+            self.until_done(is_prepared_by_user(&bytes), |replay, locks| {
                 prepared::begin();
-                match apply_rows(&mut replay.applier, gid, &bytes) {
+                match apply_rows(&mut replay.applier, gid, &bytes, locks) {
                     Some(work) => {
                         replay.hold(gid, &work);
                         user_two_phase::write(gid, &work, false);

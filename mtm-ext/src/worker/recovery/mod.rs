@@ -11,6 +11,7 @@
 mod apply;
 mod in_doubt;
 mod messages;
+mod prepared_locks;
 
 pub use apply::apply_committed;
 

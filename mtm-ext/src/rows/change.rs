@@ -254,7 +254,7 @@ fn attempt(result: pg_sys::TM_Result::Type) -> Attempt {
 }
 
 /// The lock an UPDATE of the row found needs: the weaker one, which lets others hold it as the
-/// parent of their rows, unless a key changes.
+/// parent of their rows, unless a key changes. The server compares bytes, so a key that stays keeps its compression.
 ///
 /// # Safety
 /// Both rows are in their slots.
@@ -283,6 +283,13 @@ unsafe fn update_mode(open: &Open) -> pg_sys::LockTupleMode::Type {
             };
             if !same {
                 mode = LockTupleExclusive;
+            } else if att.attlen == -1 && !nulls.0 {
+                // A copy in the row's memory: locking the old row fills its slot anew.
+                let stored = (*(*old).tts_values.add(at)).cast_mut_ptr::<pg_sys::varlena>();
+                let length = pgrx::varsize_any(stored);
+                let copy = pg_sys::palloc(length);
+                copy.cast::<u8>().copy_from_nonoverlapping(stored.cast(), length);
+                *(*new).tts_values.add(at) = copy.into();
             }
         }
         pg_sys::bms_free(keys);

@@ -5,7 +5,7 @@ use super::arena::Arena;
 use super::checks;
 use super::on_the_side::owner;
 use super::row_waits::{table, while_waits};
-use super::value_waits::fails;
+use super::value_waits::{fails, passes};
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::Result;
@@ -21,6 +21,7 @@ checks!("needless_waits":
     who_only_locks_rows_commits_beside_a_new_index,
     who_waits_to_change_a_key_has_no_weaker_lock,
     keys_that_the_server_hashes_alike,
+    a_compressed_value_that_stays_is_no_new_key,
 );
 
 /// A session on node 1 that may not wait, and one in a transaction on node 2.
@@ -161,4 +162,16 @@ fn keys_that_the_server_hashes_alike(a: &Arena) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Other nodes get it uncompressed, and the server compares the bytes of what is unique.
+fn a_compressed_value_that_stays_is_no_new_key(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE nw_page(id int PRIMARY KEY, url text UNIQUE, v int);
+         CREATE TABLE nw_visit(id int PRIMARY KEY REFERENCES nw_page);
+         INSERT INTO nw_page VALUES (1, repeat('x', 3000), 0)",
+    )?;
+    passes(a, "INSERT INTO nw_visit VALUES (1)", "UPDATE nw_page SET v = 1")?;
+    a.expect("SELECT length(url), v FROM nw_page", "3000,1")
 }

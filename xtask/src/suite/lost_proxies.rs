@@ -12,7 +12,13 @@ use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
-checks!("lost_proxies": terminated, ended_while_in_line, a_node_returns, no_room);
+checks!("lost_proxies":
+    terminated,
+    after_a_schema_change,
+    ended_while_in_line,
+    a_node_returns,
+    no_room,
+);
 
 const WITHIN: Duration = Duration::from_secs(20);
 
@@ -55,6 +61,17 @@ fn terminated(a: &Arena) -> Result<()> {
     terminate(a)?;
     locker.run("COMMIT")?;
     a.expect("SELECT id FROM lp_unused WHERE v = 1", "11")
+}
+
+/// That one's locks are a courtesy, and nobody has looked whether they are still there.
+fn after_a_schema_change(a: &Arena) -> Result<()> {
+    table(a, "lp_altered")?;
+    let locker = a.on(1)?;
+    locker.run("BEGIN; ALTER TABLE lp_altered ADD w int")?;
+    terminate(a)?;
+    locker.run("LOCK lp_altered")?;
+    fails(&a.on(2)?, "SET lock_timeout = '100ms'; TABLE lp_altered", "55P03")?;
+    Ok(locker.run("COMMIT").map(drop)?)
 }
 
 /// Idle ones end by themselves after some seconds.

@@ -49,8 +49,8 @@ thread_local! {
     static LINKS: RefCell<Links> = RefCell::default();
     /// Those of the running transaction.
     static STATEMENTS: RefCell<Vec<Statement>> = const { RefCell::new(Vec::new()) };
-    /// The modes in which its proxies have each object, with the statement that has asked.
-    static HELD: RefCell<HashMap<Object, Vec<(u64, i32)>>> = RefCell::default();
+    /// The modes in which its proxies have each object, with the statement that has asked and its need.
+    static HELD: RefCell<HashMap<Object, Vec<(u64, Need, i32)>>> = RefCell::default();
     /// The number of this process' last statement that has asked.
     static NUMBER: Cell<u64> = const { Cell::new(0) };
     /// Whether the running transaction is a locker.
@@ -76,7 +76,7 @@ pub(super) fn is_on() -> bool {
 
 /// Locks these on the other nodes. An ERROR if that cannot be, as the server's own.
 pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
-    targets.retain(|target| need == Need::Renewal || !is_held(target));
+    targets.retain(|target| need == Need::Renewal || !is_held(target, need));
     if targets.is_empty() {
         return;
     }
@@ -120,7 +120,7 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
         if has_all && without.is_none() {
             return HELD.with_borrow_mut(|held| {
                 for target in targets.iter().filter(|target| target.kind != Kind::Users) {
-                    held.entry(target.object).or_default().push((number, target.mode()));
+                    held.entry(target.object).or_default().push((number, need, target.mode()));
                 }
             });
         }
@@ -177,11 +177,12 @@ fn used(targets: &[Target]) -> Used {
     }
 }
 
-/// Whether the proxies keep everybody out whom this lock would.
-fn is_held(target: &Target) -> bool {
+/// Whether the proxies keep everybody out whom this lock would. Those of a schema change may be missing.
+fn is_held(target: &Target, need: Need) -> bool {
     HELD.with_borrow(|held| {
         let modes = held.get(&target.object).into_iter().flatten();
-        let kept_out = modes.fold(0, |all, (_, mode)| all | lockwait::conflicts_of(*mode));
+        let modes = modes.filter(|(_, had, _)| need == Need::Change || *had == Need::Exclusion);
+        let kept_out = modes.fold(0, |all, (.., mode)| all | lockwait::conflicts_of(*mode));
         lockwait::conflicts_of(target.mode()) & !kept_out == 0
     })
 }
@@ -291,7 +292,7 @@ fn release(is_first: impl Fn(&Statement) -> bool) {
     let from = gone[0].number;
     HELD.with_borrow_mut(|held| {
         for object in gone.iter().flat_map(|statement| &statement.objects) {
-            held.entry(*object).or_default().retain(|(number, _)| *number < from);
+            held.entry(*object).or_default().retain(|(number, ..)| *number < from);
         }
     });
     shmem::row_locks(|locks| {

@@ -20,6 +20,7 @@ mod held;
 mod line;
 mod message;
 mod optimistic;
+mod place_set;
 mod proxies;
 mod request;
 mod search_budget;
@@ -35,6 +36,7 @@ use batches::Loans;
 use held::{Held, Pool};
 use mtm_core::{Instant, NodeId, NodeSet};
 use optimistic::{Stripes, closed_by};
+use place_set::PlaceSet;
 use proxies::Part;
 
 /// What searches for deadlocks leave at somebody who waits.
@@ -203,6 +205,8 @@ pub struct Shared {
     n_waiting: u32,
     /// How many places are those of lockers and proxies.
     table_locks: u32,
+    /// The places whose transactions have wanted a row. No other one has a lock, a wish or a loan.
+    active: PlaceSet,
 }
 
 impl Shared {
@@ -214,6 +218,7 @@ impl Shared {
         waiting: [None; MOST_WAITING],
         n_waiting: 0,
         table_locks: 0,
+        active: PlaceSet::EMPTY,
     };
 
     /// What is known of a table. Another one may have taken its place: then its rows are asked for again.
@@ -299,7 +304,7 @@ impl LockManager<'_> {
         if lately == Some(Strength::Update) {
             return None;
         }
-        let mine = (0..self.places.len()).fold(lately, |known, at| self.uses(at, table, known));
+        let mine = self.shared.active.iter().fold(lately, |known, at| self.uses(at, table, known));
         Strength::ALL.into_iter().rfind(|theirs| mine.is_none_or(|mine| !mine.excludes(*theirs)))
     }
 
@@ -309,10 +314,14 @@ impl LockManager<'_> {
             .filter(|lock| lock.keeps_waiting(request) && !self.lets_pass(lock, request))
     }
 
+    /// What processes of this node wait for.
+    fn wishes(&self) -> impl Iterator<Item = &Wanted> {
+        self.shared.active.iter().filter_map(|at| self.places[at].wanted.as_ref())
+    }
+
     /// The requests of this node that come before it.
     fn earlier<'s>(&'s self, request: &'s Request) -> impl Iterator<Item = &'s Request> {
-        let wanted = self.places.iter().filter_map(|place| place.wanted.as_ref());
-        wanted.map(|wanted| &wanted.request).filter(|mine| mine.comes_before(request))
+        self.wishes().map(|wanted| &wanted.request).filter(|mine| mine.comes_before(request))
     }
 
     /// Processes of this node that keep it waiting; some of them several times.
@@ -360,6 +369,7 @@ impl LockManager<'_> {
         others: NodeSet,
         now: Instant,
     ) -> Wish {
+        self.shared.active.insert(at);
         self.places[at].wanted = None;
         if self.has(at, row, purpose) >= Some(strength) {
             return Wish::Has;
@@ -369,9 +379,8 @@ impl LockManager<'_> {
             self.take(at, row, strength, purpose);
             return Wish::Has;
         }
-        let table = self.shared.table(row.table);
-        table.used[strength as usize] = now;
-        let missing = others.difference(table.free[strength as usize]).without(self.me);
+        self.shared.table(row.table).used[strength as usize] = now;
+        let missing = self.lacks(row, strength, others);
         let loans = &self.places[at].loans;
         let asks = !missing.difference(loans.lenders(row, strength)).is_empty();
         let beside = self.spans_beside(at, row);
@@ -442,6 +451,7 @@ impl LockManager<'_> {
         self.release(at, 0, answer);
         self.places[at].has_lost_locks = false;
         self.places[at].loans.end();
+        self.shared.active.remove(at);
     }
 
     /// A part of the transaction of this process was rolled back before which it had
@@ -484,9 +494,8 @@ impl LockManager<'_> {
 
     /// Gives new tickets to those whom this request passes, in their order. Returns their places.
     fn let_pass(&mut self, request: &Request) -> Vec<usize> {
-        let waiting = self.places.iter().filter_map(|place| place.wanted.as_ref());
         let mut passed: Vec<Wanted> =
-            waiting.filter(|wanted| wanted.is_passed_by(request)).copied().collect();
+            self.wishes().filter(|wanted| wanted.is_passed_by(request)).copied().collect();
         passed.sort_unstable_by_key(|wanted| wanted.request.ticket);
         passed.into_iter().map(|wanted| self.renew(wanted.request, wanted.others)).collect()
     }
@@ -497,8 +506,7 @@ impl LockManager<'_> {
         // Or two who wait would pass each other for ever.
         let request =
             Request { ticket: self.ticket(at), has_spans: false, is_batch: false, ..request };
-        let free = self.shared.table(request.row.table).free[request.strength as usize];
-        let missing = others.difference(free).without(self.me);
+        let missing = self.lacks(request.row, request.strength, others);
         self.places[at].wanted = Some(Wanted::new(request, missing, others));
         at
     }
@@ -519,7 +527,7 @@ impl LockManager<'_> {
             stripe => stripe,
         };
         self.shared.table(row.table).stripes.close(ticket.node, closed);
-        self.places.iter_mut().for_each(|place| place.loans.asked(&request));
+        self.shared.active.iter().for_each(|at| self.places[at].loans.asked(&request));
         let passed = self.let_pass(&request);
         if self.is_taken(&request) {
             self.remember(request, now);
@@ -527,7 +535,8 @@ impl LockManager<'_> {
         } else {
             send(self.grant(&request, now));
         }
-        for wanted in self.places.iter_mut().filter_map(|place| place.wanted.as_mut()) {
+        for at in self.shared.active.iter() {
+            let Some(wanted) = &mut self.places[at].wanted else { continue };
             // It may have returned since the wait began.
             wanted.others.insert(ticket.node);
             let mine = wanted.request;
@@ -561,7 +570,7 @@ impl LockManager<'_> {
     fn lend(&mut self, request: &Request) -> Rows {
         let excludes = |strength: Strength| strength.excludes(request.strength);
         let mut except = Rows::NONE;
-        for at in 0..self.places.len() {
+        for at in self.shared.active.iter() {
             let needs_it = self.places[at].loans.is_needed_against(request);
             let (used, unlisted) = self.rows_used(at, request.row.table);
             if needs_it || unlisted.is_some_and(excludes) {
@@ -570,7 +579,7 @@ impl LockManager<'_> {
             used.filter(|(_, strength)| excludes(*strength))
                 .for_each(|(row, _)| except.insert(row));
         }
-        self.places.iter_mut().for_each(|place| place.loans.give_way(request));
+        self.shared.active.iter().for_each(|at| self.places[at].loans.give_way(request));
         except
     }
 

@@ -107,8 +107,8 @@ impl LockManager<'_> {
             return 0;
         }
         let mut open = u64::MAX;
-        for (at, place) in self.places.iter().enumerate() {
-            let table = request.row.table;
+        for at in self.shared.active.iter() {
+            let (place, table) = (&self.places[at], request.row.table);
             let (used, unlisted) = self.rows_used(at, table);
             let unknown = unlisted.max(place.loans.strength(table));
             if open == 0 || unknown.is_some_and(|how| how.excludes(STRENGTH)) {

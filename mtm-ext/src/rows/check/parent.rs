@@ -18,7 +18,7 @@ use crate::pg::parse::oids;
 use crate::rows::find::{ScanMemory, holder};
 use crate::rows::lock_wait::wait_for;
 use crate::rows::types::is_built_in;
-use crate::rows::{error, function_rights, operator_classes};
+use crate::rows::{error, function_rights, operator_classes, target};
 
 const KEY_SHARE: pg_sys::LockTupleMode::Type = pg_sys::LockTupleMode::LockTupleKeyShare;
 const LOCK: i32 = pg_sys::RowShareLock as i32;
@@ -92,9 +92,11 @@ impl Parents {
                 if relkind(parent) == pg_sys::RELKIND_RELATION {
                     return Self::Indexes(vec![Probe::open(parent, index, shape.clone())]);
                 }
-                if rows >= MANY_ROWS {
+                // A replay has nobody to leave a query to.
+                let is_only_way = crate::ddl::replays() && target::may_call(parent);
+                if rows >= MANY_ROWS || is_only_way {
                     let partitions = partitions(parent, index);
-                    if partitions.len() <= FEW_PARTITIONS {
+                    if partitions.len() <= FEW_PARTITIONS || is_only_way {
                         return Self::in_each(partitions, shape);
                     }
                 }

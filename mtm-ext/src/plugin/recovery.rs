@@ -25,7 +25,7 @@ use mtm_logrep::announcement::{
     Announcement, DDL_PREFIX, KEPT_PREFIX, LOCK_PREFIX, MARKER_PREFIX, PARALLEL_SAFE_PREFIX,
     PREFIX, SYNCPOINT_PREFIX, USER_PREFIX, USER_PREPARED_PREFIX,
 };
-use mtm_logrep::ddl::Rows;
+use mtm_logrep::ddl::{Message, Rows};
 use mtm_logrep::early::Early;
 use mtm_logrep::journal::{self, Forgotten, ParallelSafe, UserPrepared, UserWork};
 use mtm_logrep::kept::Kept;
@@ -121,6 +121,7 @@ unsafe fn start(ctx: Context) {
     plugin.said = Early::new();
     plugin.recovery.sent = false;
     plugin.recovery.failure = None;
+    plugin.recovery.sends_locks = false;
     plugin.buffer.clear();
     StreamMessage::ReplayPiece { payload: &[] }.encode(&mut plugin.buffer);
 }
@@ -218,17 +219,14 @@ unsafe extern "C-unwind" fn message(
     }
 }
 
-/// What is committed needs no locks. What is prepared may stay so for as long as its user likes.
-///
 /// # Safety
 /// Within the callback of a transactional message, with its content.
 unsafe fn row_lock(ctx: Context, content: &[u8]) {
     // SAFETY: the caller's promise.
     unsafe {
         let plugin = plugin(ctx);
-        // An earlier release would stay out for a row that it does not find.
-        if plugin.recovery.prepared.is_some() && session::writes(Protocol::THIRD) {
-            // So would this one for a key that cannot be written.
+        if plugin.recovery.sends_locks {
+            // A key that cannot be written must not keep the peer out.
             let _ = locks::take(plugin, plugin.said.rows(), content);
             send_pieces(ctx, PIECE_BYTES);
         }
@@ -422,6 +420,15 @@ unsafe extern "C-unwind" fn begin_prepare(ctx: Context, txn: Txn) {
     // SAFETY: within a callback, with its arguments.
     unsafe {
         start(ctx);
+        // An earlier release would stay out for a locked row that it does not find.
+        if session::writes(Protocol::THIRD) {
+            let plugin = plugin(ctx);
+            // It may stay prepared for as long as its user likes. If it has ended, the peer replays that before it serves.
+            plugin.recovery.sends_locks = pg_sys::TransactionIdIsInProgress((*txn).xid);
+            if !plugin.recovery.sends_locks {
+                RowWriter::new(&mut plugin.buffer).ddl(&Message::Unchecked.encode());
+            }
+        }
         if !flags::has_catalog_changes(txn) {
             // It may have been rolled back since. What it changed can be read nevertheless, as it
             // did not touch what tells how: core need not look.

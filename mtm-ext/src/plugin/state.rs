@@ -125,6 +125,8 @@ pub(super) struct Recovery {
     pub(super) failure: Option<String>,
     /// It is prepared: why it is replayed nevertheless.
     pub(super) prepared: Option<Prepared>,
+    /// It is prepared to this moment, so the peer needs its row locks.
+    pub(super) sends_locks: bool,
     /// A user's transaction that a record just read ends: its number.
     pub(super) ends_users: Option<u32>,
     /// Own transactions that a crash may have left prepared, with their numbers and those of their parts; some
@@ -139,6 +141,7 @@ impl Recovery {
             sent: false,
             failure: None,
             prepared: None,
+            sends_locks: false,
             ends_users: None,
             kept: BTreeMap::new(),
         }

@@ -442,6 +442,11 @@ impl Applier {
         // SAFETY: as `insert`.
         unsafe {
             self.store_wanted(&mut open, table, Some(old), None);
+            // What was committed later may have changed an equal row, and would choose this one here.
+            let has_key = open.finder.as_ref().is_some_and(Finder::wants_key_only);
+            if self.is_committed && !has_key && strength <= Strength::Share {
+                return self.row_ends(table, open);
+            }
             loop {
                 self.find(&mut open, table, "a row lock", strength);
                 if change::lock_as(&mut open, strength) {
@@ -536,7 +541,7 @@ impl Applier {
             if open.finder.is_none() {
                 let target = &self.targets[&self.described[table as usize]];
                 let before = pg_sys::MemoryContextSwitchTo(open.context());
-                open.finder = Some(Finder::open(open.rel, target));
+                open.finder = Some(Finder::open(open.rel, open.lock, target));
                 pg_sys::MemoryContextSwitchTo(before);
             }
             match (old, new) {

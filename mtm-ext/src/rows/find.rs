@@ -80,16 +80,16 @@ impl ScanMemory {
 
 impl Finder {
     /// # Safety
-    /// `rel` is open and stays so; the current memory context lives as long as the finder.
-    pub(super) unsafe fn open(rel: pg_sys::Relation, target: &Target) -> Self {
+    /// `rel` is open under `lock` and stays so; the current memory context lives as long as the finder.
+    pub(super) unsafe fn open(rel: pg_sys::Relation, lock: i32, target: &Target) -> Self {
         // SAFETY: the caller's promise.
         unsafe {
             let index = key_index(rel);
             if index == pg_sys::InvalidOid || target.keys.is_empty() {
-                let found = useful_index(rel, target);
+                let found = useful_index(rel, lock, target);
                 return found.map_or(Self::Scan, |index| Self::Among(Box::new(index)));
             }
-            let index = pg_sys::index_open(index, pg_sys::RowExclusiveLock as i32);
+            let index = pg_sys::index_open(index, lock);
             Self::Index(Box::new(IndexFinder::open(rel, index, |_| true)))
         }
     }
@@ -341,13 +341,12 @@ const IS_NULL: i32 = (pg_sys::SK_ISNULL | pg_sys::SK_SEARCHNULL) as i32;
 ///
 /// # Safety
 /// As [`Finder::open`].
-unsafe fn useful_index(rel: pg_sys::Relation, target: &Target) -> Option<IndexFinder> {
+unsafe fn useful_index(rel: pg_sys::Relation, lock: i32, target: &Target) -> Option<IndexFinder> {
     let sent = |at: usize| target.columns.iter().any(|column| column.at == at);
     let mut best: Option<((bool, usize), pg_sys::Oid)> = None;
     // SAFETY: a list of OIDs of indexes of an open table; an index has indnkeyatts key columns.
     unsafe {
         let indexes = pg_sys::RelationGetIndexList(rel);
-        let lock = pg_sys::RowExclusiveLock as i32;
         for i in 0..pg_sys::list_length(indexes) as usize {
             let oid = (*(*indexes).elements.add(i)).oid_value;
             let index = pg_sys::index_open(oid, lock);

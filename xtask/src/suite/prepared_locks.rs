@@ -20,6 +20,7 @@ checks!("prepared_locks":
     a_returning_node_takes_them,
     whoever_its_donor_is,
     its_own_session_makes_way,
+    parents_in_partitions,
     an_endless_cast_keeps_no_node_out,
 );
 
@@ -129,11 +130,11 @@ fn whoever_its_donor_is(a: &Arena) -> Result<()> {
     let prepare = family(a, "pl_third")?;
     let (origin, absent) = (a.cluster.node(1)?, a.cluster.node(3)?);
     absent.freeze();
-    let prepared = go_on_without(a, 3).and_then(|()| a.run(1, &prepare)).and(origin.kill());
+    let prepared = go_on_without(a, 3).and_then(|()| a.run(1, &prepare));
+    let prepared = prepared.and_then(|_| origin.kill());
     absent.thaw();
     prepared?;
-    go_on_without(a, 1)?;
-    let has = has_its_locks(a, "pl_third");
+    let has = go_on_without(a, 1).and_then(|()| has_its_locks(a, "pl_third"));
     origin.start()?;
     all_are_online(a).and(has)
 }
@@ -143,6 +144,23 @@ fn its_own_session_makes_way(a: &Arena) -> Result<()> {
     holder.run("BEGIN; SELECT FROM pl_way FOR UPDATE")?;
     frozen(a, || go_on_without(a, 3).and_then(|()| a.run(1, &prepare).map(drop)))?;
     has_its_locks(a, "pl_way")
+}
+
+/// A query on them might call a user's function, a look into their indexes does not.
+fn parents_in_partitions(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE DOMAIN pl_note AS text;
+         CREATE TABLE pl_parted(id int PRIMARY KEY, note pl_note) PARTITION BY LIST (id);
+         CREATE TABLE pl_part PARTITION OF pl_parted DEFAULT; INSERT INTO pl_parted VALUES (1), (2);
+         CREATE TABLE pl_parted_child(id int PRIMARY KEY REFERENCES pl_parted)",
+    )?;
+    let prepare = "BEGIN; INSERT INTO pl_parted_child VALUES (1); PREPARE TRANSACTION 'pl_parted'";
+    frozen(a, || go_on_without(a, 3).and_then(|()| a.run(1, prepare).map(drop)))?;
+    let free = a.ask(3, "SELECT id FROM pl_parted FOR UPDATE SKIP LOCKED");
+    a.run(3, "COMMIT PREPARED 'pl_parted'")?;
+    ensure!(free? == "2", "the parent is not the one row that is locked");
+    Ok(())
 }
 
 /// To find the parent takes a user's function. What is prepared elsewhere must be prepared here whatever that does.

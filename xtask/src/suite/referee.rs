@@ -22,6 +22,7 @@ checks!("referee":
     different_referees_are_not_asked,
     rows_without_identity_keep_nobody_out,
     a_prepared_child_keeps_its_parent,
+    what_has_passed_a_prepared_lock_is_replayed,
 );
 
 const WITHIN: Duration = Duration::from_secs(30);
@@ -292,5 +293,37 @@ fn a_prepared_child_keeps_its_parent(a: &Arena) -> Result<()> {
     fails(&alone, delete, "55P03")?;
     alone.run("COMMIT PREPARED 'child'")?;
     fails(&alone, delete, "23503")?;
+    duo.end()
+}
+
+/// No peer has tried it, and nothing can end the prepared transaction there before it is replayed.
+fn what_has_passed_a_prepared_lock_is_replayed(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let duo = Duo::start(a, "passed")?;
+    duo.nodes.run(
+        1,
+        "CREATE TABLE page(id int PRIMARY KEY, url text UNIQUE, v int);
+         CREATE TABLE visit(id int PRIMARY KEY, page int REFERENCES page);
+         CREATE TABLE other(id int PRIMARY KEY); CREATE TABLE twins(v int);
+         CREATE TABLE unrelated(id int PRIMARY KEY, other int REFERENCES other);
+         INSERT INTO page VALUES (1, repeat('x', 3000), 0); INSERT INTO twins VALUES (1), (1)",
+    )?;
+    duo.node(2)?.kill()?;
+    duo.writes(1, 1)?;
+    for sql in [
+        "BEGIN; INSERT INTO visit VALUES (1, 1); INSERT INTO unrelated VALUES (1, NULL);
+         SELECT FROM twins LIMIT 1 FOR KEY SHARE; PREPARE TRANSACTION 'passed'",
+        "UPDATE page SET v = 1",
+        "DELETE FROM twins WHERE ctid = '(0,2)'",
+        "ALTER TABLE other ADD v int",
+    ] {
+        duo.nodes.run(1, sql)?;
+    }
+    duo.node(2)?.start()?;
+    all_online(&duo.nodes)?;
+    duo.nodes.run(2, "COMMIT PREPARED 'passed'")?;
+    duo.nodes.expect("SELECT page.v, (SELECT count(*) FROM twins) FROM page, visit", "1,1")?;
     duo.end()
 }

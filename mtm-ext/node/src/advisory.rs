@@ -28,6 +28,7 @@ mod message;
 pub use message::AdvisoryMessage;
 
 use crate::lock_manager::{Found, Passed, Search, Searches, Ticket};
+use crate::place_set::PlaceSet;
 use mtm_core::{GenNum, Instant, NodeId, NodeSet};
 
 /// What is locked, as the server's functions name it.
@@ -159,11 +160,21 @@ pub struct Shared {
     generation: GenNum,
     /// Who waits for a lock of this node's sessions, and is told when one may be free.
     waiting: NodeSet,
+    /// The places that have a wish,
+    wishing: PlaceSet,
+    /// and those that have [`Left`] something.
+    leaving: PlaceSet,
 }
 
 impl Shared {
     /// Nobody has asked for anything.
-    pub const EMPTY: Self = Self { clock: 0, generation: GenNum(0), waiting: NodeSet::EMPTY };
+    pub const EMPTY: Self = Self {
+        clock: 0,
+        generation: GenNum(0),
+        waiting: NodeSet::EMPTY,
+        wishing: PlaceSet::EMPTY,
+        leaving: PlaceSet::EMPTY,
+    };
 }
 
 /// How a wish stands.
@@ -237,6 +248,7 @@ impl AdvisoryLocks<'_> {
         // Also after a restart no ticket is used twice.
         self.shared.clock = now.0.max(self.shared.clock + 1);
         let ticket = Ticket { clock: self.shared.clock, node: self.me, place: at as u32 };
+        self.shared.wishing.insert(at);
         self.places[at].wish = Some(Wish {
             request: Request { ticket, key, mode, shares, goes_first: false },
             tries,
@@ -285,13 +297,14 @@ impl AdvisoryLocks<'_> {
             let is_taken = !wish.busy.intersection(nodes).is_empty();
             return Standing::Waits { request, nodes, ask, is_taken };
         };
-        place.wish = None;
+        self.done(at);
         end
     }
 
     /// The process at `at` has taken what it was granted, or wants it no more. `false` if it was passed meanwhile:
     /// then it must give the lock back, and want it again.
     pub fn done(&mut self, at: usize) -> bool {
+        self.shared.wishing.remove(at);
         self.places[at].wish.take().is_none_or(|wish| !wish.is_passed)
     }
 
@@ -300,6 +313,7 @@ impl AdvisoryLocks<'_> {
         let mut these = [None; MOST_LEFT];
         these.iter_mut().zip(locks).for_each(|(place, lock)| *place = Some(*lock));
         let all = locks.len() <= MOST_LEFT;
+        self.shared.leaving.insert(at);
         self.places[at].left = if all { Left::These(these) } else { Left::Many };
     }
 
@@ -307,6 +321,7 @@ impl AdvisoryLocks<'_> {
     /// Returns who is to be told, with [`AdvisoryMessage::Freed`].
     pub fn freed(&mut self, at: usize) -> NodeSet {
         self.places[at].left = Left::NOTHING;
+        self.shared.leaving.remove(at);
         self.waiting()
     }
 
@@ -318,7 +333,7 @@ impl AdvisoryLocks<'_> {
     /// After [`Answer::Look`] has found nobody who has the lock: whether it is free, and not only on this node.
     /// If it is not, who wants it asks again.
     pub fn is_free(&mut self, request: &Request) -> bool {
-        let free = !self.places.iter().any(|place| place.left.meets(request));
+        let free = !self.shared.leaving.iter().any(|at| self.places[at].left.meets(request));
         if !free {
             self.keeps_waiting(request.ticket.node);
         }
@@ -332,8 +347,8 @@ impl AdvisoryLocks<'_> {
 
     /// Whose wishes are in the way of a request, and whether they wait for the lock however long it takes.
     fn in_the_way<'s>(&'s self, request: &'s Request) -> impl Iterator<Item = (usize, bool)> + 's {
-        self.places.iter().enumerate().filter_map(|(at, place)| {
-            let wish = place.wish?;
+        self.shared.wishing.iter().filter_map(|at| {
+            let wish = self.places[at].wish?;
             let mine = wish.request;
             // Who shares it already keeps those waiting who want it alone, and cannot wait for them.
             let first = wish.granted
@@ -407,8 +422,8 @@ impl AdvisoryLocks<'_> {
 
     /// Sessions of this node may have released locks: wakes who waits for it.
     pub fn may_be_free(&mut self, from: NodeId, mut wake: impl FnMut(usize)) {
-        for (at, place) in self.places.iter_mut().enumerate() {
-            if let Some(wish) = &mut place.wish
+        for at in self.shared.wishing.iter() {
+            if let Some(wish) = &mut self.places[at].wish
                 && wish.missing.contains(from)
             {
                 wish.ask = true;

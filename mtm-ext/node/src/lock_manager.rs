@@ -20,7 +20,6 @@ mod held;
 mod line;
 mod message;
 mod optimistic;
-mod place_set;
 mod proxies;
 mod request;
 mod search_budget;
@@ -32,11 +31,11 @@ pub use proxies::{Awaiting, Locker, Met, Proxy, Used, table_bit};
 pub use request::{Purpose, Request, Row, Search, Span, Strength, Ticket};
 pub use search_budget::SearchBudget;
 
+use crate::place_set::PlaceSet;
 use batches::Loans;
 use held::{Held, Pool};
 use mtm_core::{Instant, NodeId, NodeSet};
 use optimistic::{Stripes, closed_by};
-use place_set::PlaceSet;
 use proxies::Part;
 
 /// What searches for deadlocks leave at somebody who waits.
@@ -203,8 +202,8 @@ pub struct Shared {
     tables: [Table; TABLES],
     waiting: [Option<Waiting>; MOST_WAITING],
     n_waiting: u32,
-    /// How many places are those of lockers and proxies.
-    table_locks: u32,
+    lockers: PlaceSet,
+    proxies: PlaceSet,
     /// The places whose transactions have wanted a row. No other one has a lock, a wish or a loan.
     active: PlaceSet,
 }
@@ -217,7 +216,8 @@ impl Shared {
         tables: [Table::new(0); TABLES],
         waiting: [None; MOST_WAITING],
         n_waiting: 0,
-        table_locks: 0,
+        lockers: PlaceSet::EMPTY,
+        proxies: PlaceSet::EMPTY,
         active: PlaceSet::EMPTY,
     };
 

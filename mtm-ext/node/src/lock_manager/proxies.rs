@@ -178,7 +178,7 @@ impl LockManager<'_> {
     /// and the ticket for [`Self::await_proxies`].
     pub fn begin_locking(&mut self, at: usize, others: NodeSet) -> (Ticket, Ticket) {
         let (fresh, since) = (self.ticket(at), self.ticket(at));
-        self.shared.table_locks += u32::from(self.places[at].tables.locker.is_none());
+        self.shared.lockers.insert(at);
         let (locker, nodes) = self.places[at].tables.locker.get_or_insert((fresh, others));
         *nodes = nodes.union(others);
         (*locker, since)
@@ -209,8 +209,8 @@ impl LockManager<'_> {
     /// Its transaction has ended.
     pub fn end_locking(&mut self, at: usize) {
         let part = &mut self.places[at].tables;
-        self.shared.table_locks -= u32::from(part.locker.take().is_some());
-        (part.awaits, part.statement) = (None, None);
+        self.shared.lockers.remove(at);
+        (part.locker, part.awaits, part.statement) = (None, None, None);
         self.places[at].has_lost_locks = false;
     }
 
@@ -221,7 +221,7 @@ impl LockManager<'_> {
 
     /// The places of all lockers.
     pub fn lockers(&self) -> impl Iterator<Item = usize> {
-        (0..self.places.len()).filter(|at| self.is_locker(*at))
+        self.shared.lockers.iter()
     }
 
     /// The process of the locker with this name, unless its transaction has ended.
@@ -244,7 +244,7 @@ impl LockManager<'_> {
     /// The process at `at` is about to lock tables for a locker.
     pub fn begin_proxy(&mut self, at: usize, locker: Locker) -> &mut Proxy {
         let proxy = &mut self.places[at].tables.proxy;
-        self.shared.table_locks += u32::from(proxy.is_none());
+        self.shared.proxies.insert(at);
         let (commits, heir, searches) = (None, None, Searches::NONE);
         let fresh = Proxy { locker, tentative: 0, commits, heir, is_relieved: false, searches };
         let proxy = proxy.get_or_insert(fresh);
@@ -258,7 +258,8 @@ impl LockManager<'_> {
 
     /// It has none any more.
     pub fn end_proxy(&mut self, at: usize) {
-        self.shared.table_locks -= u32::from(self.places[at].tables.proxy.take().is_some());
+        self.places[at].tables.proxy = None;
+        self.shared.proxies.remove(at);
     }
 
     /// The process at `at`, if it is a proxy.
@@ -268,13 +269,12 @@ impl LockManager<'_> {
 
     /// All proxies, with their places.
     pub fn proxies(&self) -> impl Iterator<Item = (usize, Proxy)> {
-        let all = self.places.iter().enumerate();
-        all.filter_map(|(at, place)| Some((at, place.tables.proxy?)))
+        self.shared.proxies.iter().filter_map(|at| Some((at, self.places[at].tables.proxy?)))
     }
 
     /// Whether there is any, or any locker.
     pub const fn has_table_locks(&self) -> bool {
-        self.shared.table_locks > 0
+        !self.shared.lockers.is_empty() || !self.shared.proxies.is_empty()
     }
 
     /// Somebody has waited for long for the proxy at `at`, which has this table: what its node asks the locker's.

@@ -1,31 +1,42 @@
 //! The places that are in use. Each request of another node is compared with these, and a server may have thousands of
-//! others, each on a page of its own.
+//! others.
 
 /// PostgreSQL has no more processes.
 const MOST_PLACES: usize = 1 << 18;
 
 /// A set of places.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PlaceSet {
+pub(crate) struct PlaceSet {
     words: [u64; MOST_PLACES / 64],
     /// So many of them have ever had a member.
     used: usize,
+    members: usize,
 }
 
 impl PlaceSet {
-    pub(super) const EMPTY: Self = Self { words: [0; MOST_PLACES / 64], used: 0 };
+    pub(crate) const EMPTY: Self = Self { words: [0; MOST_PLACES / 64], used: 0, members: 0 };
 
-    pub(super) fn insert(&mut self, at: usize) {
+    pub(crate) fn insert(&mut self, at: usize) {
+        self.members += usize::from(!self.contains(at));
         self.words[at / 64] |= 1 << (at % 64);
         self.used = self.used.max(at / 64 + 1);
     }
 
-    pub(super) const fn remove(&mut self, at: usize) {
+    pub(crate) fn remove(&mut self, at: usize) {
+        self.members -= usize::from(self.contains(at));
         self.words[at / 64] &= !(1 << (at % 64));
     }
 
+    const fn contains(&self, at: usize) -> bool {
+        self.words[at / 64] & 1 << (at % 64) != 0
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.members == 0
+    }
+
     /// In ascending order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = usize> {
         self.words[..self.used].iter().enumerate().flat_map(|(number, word)| {
             let some = |bits: u64| (bits != 0).then_some(bits);
             let rests = core::iter::successors(some(*word), move |bits| some(bits & (bits - 1)));
@@ -54,6 +65,7 @@ mod tests {
                     set.remove(at);
                     model.remove(&at);
                 }
+                prop_assert_eq!(set.is_empty(), model.is_empty());
             }
             prop_assert!(set.iter().eq(model));
         }

@@ -34,6 +34,14 @@ struct Statement {
     relied_on: Vec<Target>,
 }
 
+/// A lock of the proxies.
+struct Held {
+    /// That of the statement that has asked.
+    number: u64,
+    need: Need,
+    mode: i32,
+}
+
 /// What locks are taken for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
@@ -49,8 +57,8 @@ thread_local! {
     static LINKS: RefCell<Links> = RefCell::default();
     /// Those of the running transaction.
     static STATEMENTS: RefCell<Vec<Statement>> = const { RefCell::new(Vec::new()) };
-    /// The modes in which its proxies have each object, with the statement that has asked and its need.
-    static HELD: RefCell<HashMap<Object, Vec<(u64, Need, i32)>>> = RefCell::default();
+    /// How its proxies have each object.
+    static HELD: RefCell<HashMap<Object, Vec<Held>>> = RefCell::default();
     /// The number of this process' last statement that has asked.
     static NUMBER: Cell<u64> = const { Cell::new(0) };
     /// Whether the running transaction is a locker.
@@ -120,7 +128,11 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
         if has_all && without.is_none() {
             return HELD.with_borrow_mut(|held| {
                 for target in targets.iter().filter(|target| target.kind != Kind::Users) {
-                    held.entry(target.object).or_default().push((number, need, target.mode()));
+                    held.entry(target.object).or_default().push(Held {
+                        number,
+                        need,
+                        mode: target.mode(),
+                    });
                 }
             });
         }
@@ -181,8 +193,8 @@ fn used(targets: &[Target]) -> Used {
 fn is_held(target: &Target, need: Need) -> bool {
     HELD.with_borrow(|held| {
         let modes = held.get(&target.object).into_iter().flatten();
-        let modes = modes.filter(|(_, had, _)| need == Need::Change || *had == Need::Exclusion);
-        let kept_out = modes.fold(0, |all, (.., mode)| all | lockwait::conflicts_of(*mode));
+        let modes = modes.filter(|had| need == Need::Change || had.need == Need::Exclusion);
+        let kept_out = modes.fold(0, |all, had| all | lockwait::conflicts_of(had.mode));
         lockwait::conflicts_of(target.mode()) & !kept_out == 0
     })
 }
@@ -292,7 +304,7 @@ fn release(is_first: impl Fn(&Statement) -> bool) {
     let from = gone[0].number;
     HELD.with_borrow_mut(|held| {
         for object in gone.iter().flat_map(|statement| &statement.objects) {
-            held.entry(*object).or_default().retain(|(number, ..)| *number < from);
+            held.entry(*object).or_default().retain(|had| had.number < from);
         }
     });
     shmem::row_locks(|locks| {

@@ -54,6 +54,10 @@ pub(super) fn has_called() -> bool {
 
 /// Replays a message, unless it is to be left out. Whoever recovers from this node gets it all the same.
 pub(super) fn replay(payload: &[u8], execute: impl FnOnce(&[u8])) {
+    // A donor may send it one time and not the next. It must not change the names of statements.
+    if mtm_logrep::ddl::is_unchecked(payload) {
+        return execute(payload);
+    }
     let is_outcome =
         mtm_logrep::names::is_names(payload) || mtm_logrep::changes::is_changes(payload);
     let (part, statement) = match Message::decode(payload) {

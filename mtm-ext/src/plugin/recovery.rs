@@ -425,7 +425,9 @@ unsafe extern "C-unwind" fn begin_prepare(ctx: Context, txn: Txn) {
             let plugin = plugin(ctx);
             // It may stay prepared for as long as its user likes. If it has ended, the peer replays that before it serves.
             plugin.recovery.sends_locks = pg_sys::TransactionIdIsInProgress((*txn).xid);
-            if !plugin.recovery.sends_locks {
+            let is_users = matches!(plugin.recovery.prepared, Some(Prepared::Users(..)));
+            if is_users && !plugin.recovery.sends_locks {
+                // Nor those of parents.
                 RowWriter::new(&mut plugin.buffer).ddl(&Message::Unchecked.encode());
             }
         }

@@ -178,10 +178,20 @@ fn an_endless_cast_keeps_no_node_out(a: &Arena) -> Result<()> {
              CREATE TABLE pl_cast_child(id int PRIMARY KEY, parent pl_key REFERENCES pl_cast)"
         ),
     )?;
-    let prepare = "BEGIN; INSERT INTO pl_cast_child VALUES (1, '1'); PREPARE TRANSACTION 'pl_cast'";
-    frozen(a, || go_on_without(a, 3).and_then(|()| a.run(1, prepare).map(drop)))?;
+    let prepare = |id| {
+        let insert = format!("INSERT INTO pl_cast_child VALUES ({id}, '1')");
+        a.run(1, &format!("BEGIN; {insert}; PREPARE TRANSACTION 'pl_cast'")).map(drop)
+    };
+    frozen(a, || {
+        go_on_without(a, 3)?;
+        // One that has ended needs no locks, and so gets no warning.
+        prepare(1)?;
+        a.run(1, "COMMIT PREPARED 'pl_cast'")?;
+        prepare(2)
+    })?;
     a.run(3, "COMMIT PREPARED 'pl_cast'")?;
-    ensure!(said_since(three, logged, "only its changed rows locked")? == 1, "no warning");
-    a.expect("SELECT count(*) FROM pl_cast_child", "1")?;
+    let warnings = said_since(three, logged, "only its changed rows locked")?;
+    ensure!(warnings == 1, "{warnings} warnings");
+    a.expect("SELECT count(*) FROM pl_cast_child", "2")?;
     a.run(1, "DROP TABLE pl_cast_child; DROP TYPE pl_key CASCADE").map(drop)
 }

@@ -248,13 +248,15 @@ fn replays_of_what_users_prepare(a: &Arena) -> Result<()> {
     a.run(1, "COMMIT PREPARED 'user-st2'")?;
     a.run(1, "BEGIN; INSERT INTO st_before VALUES (3); PREPARE TRANSACTION 'user-st3'")?;
     a.run(1, "ROLLBACK PREPARED 'user-st3'")?;
-    let expected = ["+st_before(1)+st_before(2)", "", "+st_before(3)", ""];
+    shown(a, 2, "SELECT count(*) FROM pg_prepared_xacts", "0")?;
+    // They have ended, so a message before their rows says that no parent needs a lock.
+    let expected = ["!+st_before(1)+st_before(2)", "", "!+st_before(3)", ""];
     for slot in &slots {
         let all = events(slot, "mode recovery", Said::Replay, 4)?;
         let rows: Vec<String> = all.iter().map(Event::rows).collect::<Result<_>>()?;
         ensure!(rows == expected, "{rows:?}");
     }
-    shown(a, 2, "SELECT count(*) FROM pg_prepared_xacts", "0")
+    Ok(())
 }
 
 /// Ten times as large as what may stay in memory, with rolled back parts.

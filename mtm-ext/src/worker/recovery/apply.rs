@@ -1,7 +1,7 @@
 //! Committing here what the donor has committed, until that has worked.
 
 use super::Replay;
-use super::prepared_locks::is_prepared_by_user;
+use super::prepared_locks::{self, is_prepared_by_user};
 use crate::health::{self, Cause};
 use crate::pg::bgworker::{self, Caught};
 use crate::pg::{proc, shmem, sqlrun, wal, xact};
@@ -72,16 +72,30 @@ impl Replay {
 
     /// As [`Self::once`]. Whether a value fits into an index depends on its compression, and those who have committed it
     /// may have had another default than this process.
-    pub(super) fn with_each_compression(
-        &mut self,
-        mut body: impl FnMut(&mut Self),
-    ) -> Result<(), Caught> {
+    fn with_each_compression(&mut self, mut body: impl FnMut(&mut Self)) -> Result<(), Caught> {
         match self.once(&mut body) {
             Err(caught) if &caught.sqlstate == b"54000" => {
                 bgworker::with_other_compression(|| self.once(body)).unwrap_or(Err(caught))
             }
             result => result,
         }
+    }
+
+    /// As [`Self::with_each_compression`], for a transaction that may need its `locks`.
+    fn with_locks_or_without(
+        &mut self,
+        locks: bool,
+        mut body: impl FnMut(&mut Self, bool),
+    ) -> Result<(), Caught> {
+        let mut attempt = |locks| self.with_each_compression(|replay| body(replay, locks));
+        if !locks {
+            return attempt(false);
+        }
+        if let (Some(why), Some(name)) = (prepared_locks::with_or_without(attempt)?, self.prepares)
+        {
+            prepared_locks::warn(&name, &why);
+        }
+        Ok(())
     }
 
     /// What the donor has committed must be committed here. As long as it cannot be, this node

@@ -1,7 +1,6 @@
 //! What a user has prepared while this node was away gets its row locks here, too (specs/adr/0304). It may outlast all
 //! nodes that have voted for it.
 
-use super::Replay;
 use crate::pg::bgworker::{self, Caught};
 use crate::pg::proc;
 use crate::report;
@@ -9,55 +8,42 @@ use crate::rows::{function_rights, function_timeout};
 use crate::transaction::prepared::Work;
 use crate::worker::spill;
 use mtm_logrep::row::{RowMessage, RowReader};
-use mtm_node::user::Operation;
+use mtm_node::user::{Name, Operation};
 
 /// Making way cancels this process too, if it was just waiting. After so long it is a function that says so.
 const CANCELS_US: u64 = 2_000_000;
 /// Between two such tries.
 const PAUSE_US: u64 = 10_000;
 
-impl Replay {
-    /// Tries a transaction with its `locks`, if it needs them. They are not worth keeping this node out: if that
-    /// fails, it is tried without.
-    pub(super) fn with_locks_or_without(
-        &mut self,
-        locks: bool,
-        mut body: impl FnMut(&mut Self, bool),
-    ) -> Result<(), Caught> {
-        let failure = match locks.then(|| self.despite_cancels(|replay| body(replay, true))) {
-            Some(Ok(())) => return Ok(()),
-            Some(Err(_)) if function_rights::has_left_functions() => {
-                Some("finding a parent takes a function".to_owned())
-            }
-            Some(Err(caught)) => Some(caught.message),
-            None => None,
-        };
-        self.with_each_compression(|replay| body(replay, false))?;
-        if let (Some(why), Some(name)) = (failure, self.prepares) {
-            let name = String::from_utf8_lossy(name.as_bytes());
-            report::warning(
-                format!(
-                    "prepared transaction \"{name}\" has only its changed rows locked on this node"
-                ),
-                &format!("The others could not be locked: {why}."),
-                "End it before this node is the only one that is left.",
-            );
+/// Tries a transaction with its locks. They are not worth keeping this node out: if that fails, it is tried without, and
+/// the reason is returned.
+pub(super) fn with_or_without(
+    mut attempt: impl FnMut(bool) -> Result<(), Caught>,
+) -> Result<Option<String>, Caught> {
+    let mut first = None;
+    while let Err(caught) = attempt(true) {
+        let lasts = proc::now().since(*first.get_or_insert_with(proc::now)) >= CANCELS_US;
+        if &caught.sqlstate != b"57014" || lasts || function_timeout::is_exceeded() {
+            let why = match function_rights::has_left_functions() {
+                true => "finding a parent takes a function".to_owned(),
+                false => caught.message,
+            };
+            return attempt(false).map(|()| Some(why));
         }
-        Ok(())
+        proc::wait(None, Some(PAUSE_US));
+        bgworker::handle_signals();
     }
+    Ok(None)
+}
 
-    fn despite_cancels(&mut self, mut body: impl FnMut(&mut Self)) -> Result<(), Caught> {
-        let mut first = None;
-        loop {
-            let Err(caught) = self.with_each_compression(&mut body) else { return Ok(()) };
-            let lasts = proc::now().since(*first.get_or_insert_with(proc::now)) >= CANCELS_US;
-            if &caught.sqlstate != b"57014" || lasts || function_timeout::is_exceeded() {
-                return Err(caught);
-            }
-            proc::wait(None, Some(PAUSE_US));
-            bgworker::handle_signals();
-        }
-    }
+/// The transaction of this name is prepared without them.
+pub(super) fn warn(name: &Name, why: &str) {
+    let name = String::from_utf8_lossy(name.as_bytes());
+    report::warning(
+        format!("prepared transaction \"{name}\" has only its changed rows locked on this node"),
+        &format!("The others could not be locked: {why}."),
+        "End it before this node is the only one that is left.",
+    );
 }
 
 /// Whether this task is a user's `PREPARE TRANSACTION`. What cannot be read is for who applies it to name.

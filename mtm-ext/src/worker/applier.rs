@@ -358,8 +358,6 @@ fn apply(
     proxies::call_watch();
     let mut schema_changed = false;
     let mut execute = |payload: &[u8]| {
-        // A statement may roll back a part of what it does, see `release`.
-        commit_record::mark_origin(mtm_core::Lsn(0));
         if !apply_plain(payload) {
             await_causes();
             if !core::mem::replace(&mut schema_changed, true) && ddl.is_some() {
@@ -370,7 +368,6 @@ fn apply(
                 None => bgworker::raise("55P03", "left to an apply worker", ""),
             }
         }
-        commit_record::mark_rows_of(origin);
     };
     apply_all(applier, gid, rows, &mut execute);
     applier.finish();
@@ -490,6 +487,12 @@ pub fn apply_again(gid: &Gid, rows: &[u8]) {
 
 /// Applies all rows of a transaction, wherever they are.
 pub fn apply_all(applier: &mut Applier, gid: &Gid, rows: Rows<'_>, ddl: &mut dyn FnMut(&[u8])) {
+    let ddl = &mut |payload: &[u8]| {
+        // A statement may roll back a part of what it does, see `release`.
+        commit_record::mark_origin(mtm_core::Lsn(0));
+        ddl(payload);
+        commit_record::mark_rows_of(gid.origin);
+    };
     let read = match rows {
         Rows::Memory(bytes) => {
             applier.apply(bytes, ddl);

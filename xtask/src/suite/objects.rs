@@ -474,6 +474,11 @@ fn errors_caught_by_a_script(a: &Arena) -> Result<()> {
     if a.cluster.kind != crate::cluster::Kind::Multimaster {
         return Ok(());
     }
+    catch_in_a_script(a, || Ok(()))
+}
+
+/// Node 1 executes one, and all nodes have what it leaves when that has been done, too.
+pub(super) fn catch_in_a_script(a: &Arena, then: impl FnOnce() -> Result<()>) -> Result<()> {
     let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
     std::fs::write(dir.join("caught.control"), "default_version = '1'\n")?;
     std::fs::write(
@@ -488,6 +493,7 @@ fn errors_caught_by_a_script(a: &Arena) -> Result<()> {
          END $$",
     )?;
     a.run(1, "CREATE EXTENSION caught")?;
+    then()?;
     a.expect("SELECT id, to_regclass('caught_gone') IS NULL FROM caught_kept", "1,t")?;
     a.run(2, "INSERT INTO caught_kept VALUES (2); DROP EXTENSION caught")?;
     Ok(())

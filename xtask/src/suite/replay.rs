@@ -22,6 +22,7 @@ checks!("replay":
     others_make_way,
     another_donor_takes_over,
     seen_commits_keep_nobody_waiting,
+    a_statement_rolls_a_part_back,
 );
 
 /// For whatever is waited for here.
@@ -453,4 +454,13 @@ fn seen_commits_keep_nobody_waiting(a: &Arena) -> Result<()> {
     until("all nodes write", WITHIN, || a.can_write().map(Some))?;
     a.expect("SELECT count(*) FROM r_free", "21")?;
     compare::everything(a)
+}
+
+/// From version 16 on the server then looks at the replication origin of the process.
+fn a_statement_rolls_a_part_back(a: &Arena) -> Result<()> {
+    leave(a)?;
+    super::objects::catch_in_a_script(a, || {
+        a.cluster.node(3)?.start()?;
+        super::failover::all_online(a)
+    })
 }

@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 26] = [
+const ON_NEWEST: [&str; 27] = [
     "receiver_terminated_within",
     "last_values::",
     "commit::",
@@ -69,6 +69,7 @@ const ON_NEWEST: [&str; 26] = [
     "scram_keys::",
     "optimistic::",
     "value_waits::",
+    "upsert_moments::",
     "needless_waits::",
     "object_waits::",
     "dependency_waits::",

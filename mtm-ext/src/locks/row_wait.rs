@@ -10,6 +10,7 @@ mod check_options;
 pub mod copied_rows;
 mod entries;
 mod hashes;
+mod index_conditions;
 mod moved_rows;
 mod new_rows;
 mod optimistic;

@@ -159,6 +159,7 @@ mod twophase;
 mod unlogged;
 mod unsent_writes;
 mod upgrade;
+mod upsert_moments;
 mod value_waits;
 mod waits;
 mod watchdog;
@@ -269,6 +270,7 @@ const GROUPS: &[&[Check]] = &[
     value_waits::CHECKS,
     needless_waits::CHECKS,
     local_waits::CHECKS,
+    upsert_moments::CHECKS,
     exclusions::CHECKS,
     many_rows::CHECKS,
     table_locks::CHECKS,

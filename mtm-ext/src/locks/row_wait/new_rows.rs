@@ -1,13 +1,14 @@
 //! Rows that are about to be inserted: other nodes are asked for their values of unique indexes and exclusion
 //! constraints first.
 //!
-//! The plan tells which table gets a row, and [`check_options`] what has become of it when it is stored.
+//! The plan tells which table gets a row, and [`check_options`] what has become of it when it is stored. Where it
+//! matters which row an ON CONFLICT meets, [`index_conditions`] tell of each of the server's attempts.
 
 use super::entries::{Entry, excludes_rows};
 use super::hashes::{IndexHash, Names};
 use super::{
-    Purpose, Strength, callbacks, changed_values, check_options, compat, optimistic, row_at,
-    sets_no_key, unique_values, with_reader, with_watched,
+    Purpose, Row, Strength, callbacks, changed_values, check_options, compat, index_conditions,
+    optimistic, row_at, sets_no_key, unique_values, with_reader, with_watched,
 };
 use crate::locks::shared_rows;
 use crate::pg::callbacks::{Got, Policy};
@@ -52,6 +53,21 @@ struct Unique {
     hash: IndexHash,
 }
 
+/// An ON CONFLICT looks for a row, and inserts the new one if it finds none. If that meets one, it begins again.
+#[derive(Clone, Copy, Debug, Default)]
+struct Attempt {
+    /// The new row.
+    row: *mut pg_sys::TupleTableSlot,
+    /// How many locks the transaction had before the first look, and after what the table's checks have locked.
+    had: u32,
+    /// The name of the row that the last look has met, or none.
+    last_met: Option<Option<Row>>,
+    /// A row was met, so nobody was asked for the new one's values.
+    has_met: bool,
+    /// It has looked, and not yet made an entry in its first arbiter.
+    has_looked: bool,
+}
+
 /// A table that gets new rows.
 #[derive(Debug)]
 pub(super) struct Target {
@@ -60,8 +76,10 @@ pub(super) struct Target {
     /// Indexes of its ON CONFLICT.
     arbiters: Vec<Unique>,
     others: Vec<Unique>,
-    /// Whether it has to be known if there is a row that the new one meets.
-    looks: bool,
+    /// If it has to be known whether there is a row that the new one meets: the index in which the server looks first.
+    looks_at: Option<usize>,
+    /// How far it is with that.
+    attempt: Attempt,
     /// Whether its constraints are checked once more, before an index's expression can fail for what they forbid.
     checks_first: bool,
     /// How the new row is locked.
@@ -218,14 +236,47 @@ pub(super) unsafe fn lock(
                 check_options::add(state, info, WCOKind::WCO_RLS_UPDATE_CHECK);
             }
         }
-        let known = with_watched(plan, |watched| {
-            let is_it = |one: &Target| (one.info, one.source) == (info, source);
-            Some(watched.targets.swap_remove(watched.targets.iter().rposition(is_it)?))
-        });
-        let target = known.flatten().unwrap_or_else(|| Target::describe(state, info, source));
-        let asks = target.looks || !target.arbiters.is_empty() || !target.others.is_empty();
+        let known = take_target(plan, info, source);
+        let mut target = known.unwrap_or_else(|| Target::describe(state, info, source));
+        let asks =
+            target.looks_at.is_some() || !target.arbiters.is_empty() || !target.others.is_empty();
         note(state, asks.then(|| target.ask(state, row)));
         with_watched(plan, |watched| watched.targets.push(target));
+    }
+}
+
+/// What is known of a table, unless the statement has asked enough, or is asking for one of its rows.
+fn take_target(
+    plan: *mut pg_sys::PlanState,
+    info: *mut pg_sys::ResultRelInfo,
+    source: Source,
+) -> Option<Target> {
+    let is_it = |one: &Target| (one.info, one.source) == (info, source);
+    with_watched(plan, |watched| {
+        let at = watched.targets.iter().rposition(is_it).filter(|_| !watched.enough_values)?;
+        Some(watched.targets.swap_remove(at))
+    })?
+}
+
+/// An ON CONFLICT is about to look into the index at this place, or to make an entry there. Whether it need not look: what
+/// a session of this node inserts from now on, it is to find with its next attempt, and ask for.
+///
+/// # Safety
+/// `state` has this row for the table, and no page is locked.
+unsafe fn comes_to_index(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+    row: *mut pg_sys::TupleTableSlot,
+    at: usize,
+) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let plan = (*state).ps.lefttree;
+        let Some(mut target) = take_target(plan, info, Source::Insert) else { return false };
+        // Not the new version of a row that was met.
+        let is_free = row == target.attempt.row && target.comes_to(state, at);
+        with_watched(plan, |watched| watched.targets.push(target));
+        is_free
     }
 }
 
@@ -342,26 +393,106 @@ impl Target {
                 _ => (Strength::NoKeyUpdate, Strength::NoKeyUpdate),
             };
             let named = (*info).ri_onConflictArbiterIndexes;
-            let is_arbiter = |unique: &Unique| {
-                let index = (**(*info).ri_IndexRelationDescs.add(unique.at)).rd_id;
+            let is_arbiter = |at: usize| {
+                let index = (**(*info).ri_IndexRelationDescs.add(at)).rd_id;
                 action != OnConflictAction::ONCONFLICT_NONE
                     && (named.is_null() || pg_sys::list_member_oid(named, index))
             };
             let (arbiters, others): (Vec<_>, Vec<_>) =
-                asked_indexes(state, info, source).into_iter().partition(is_arbiter);
+                asked_indexes(state, info, source).into_iter().partition(|one| is_arbiter(one.at));
             let key_only = matches!(&arbiters[..], [only] if only.hash.name == 0)
                 && pg_sys::list_length(named) == 1
                 && others.is_empty()
                 && !has_condition(state);
-            let looks = (action == ONCONFLICT_NOTHING || action == ONCONFLICT_UPDATE && !key_only)
-                && (*info).ri_NumIndices > 0;
+            let looks = action == ONCONFLICT_NOTHING || action == ONCONFLICT_UPDATE && !key_only;
+            let looks_at = looks.then(|| excluding(info).find(|at| is_arbiter(*at))).flatten();
+            if looks_at.is_some() {
+                // Nobody waits for a row that has no entry yet, so it can wait for others.
+                let arbiters = excluding(info).filter(|at| is_arbiter(*at));
+                for at in excluding(info).take(1).chain(arbiters) {
+                    index_conditions::add(state, info, at, comes_to_index);
+                }
+            }
             let is_computed =
                 |unique: &Unique| is_computed(&**(*info).ri_IndexRelationInfo.add(unique.at));
             let relation = (*info).ri_RelationDesc;
             let checks_first = !(*(*relation).rd_att).constr.is_null()
                 && arbiters.iter().chain(&others).any(is_computed)
                 && !optimistic::checks_call_functions(relation);
-            Self { info, source, arbiters, others, looks, checks_first, new, met }
+            let attempt = Attempt::default();
+            Self { info, source, arbiters, others, looks_at, attempt, checks_first, new, met }
+        }
+    }
+
+    /// Asks for the new row, unless that depends on the one that it meets.
+    ///
+    /// # Safety
+    /// As [`lock`].
+    unsafe fn ask(
+        &mut self,
+        state: *mut pg_sys::ModifyTableState,
+        new: *mut pg_sys::TupleTableSlot,
+    ) -> Got {
+        // SAFETY: the caller's promise.
+        unsafe {
+            match (on_conflict(state), self.source) {
+                _ if (callbacks().takes_values)() => {}
+                // The other places are for the rows that it changes.
+                (OnConflictAction::ONCONFLICT_UPDATE, Source::Insert) => {}
+                (OnConflictAction::ONCONFLICT_UPDATE, _) => return Got::Row,
+                _ => return Got::Enough,
+            }
+            if self.looks_at.is_some() {
+                self.attempt = Attempt { row: new, ..Attempt::default() };
+                // It is that of the row before, or of what it is made from.
+                (*new).tts_tid.ip_posid = pg_sys::InvalidOffsetNumber;
+                return Got::Row;
+            }
+            if self.checks_first {
+                pg_sys::ExecConstraints(self.info, new, (*state).ps.state);
+            }
+            self.lock_new(state, new, (callbacks().rows_locked)())
+        }
+    }
+
+    /// See [`comes_to_index`].
+    ///
+    /// # Safety
+    /// The same; it is the row of the attempt.
+    unsafe fn comes_to(&mut self, state: *mut pg_sys::ModifyTableState, at: usize) -> bool {
+        let Attempt { row, had, .. } = self.attempt;
+        // The server comes to the first arbiter once for each look, and once for each insertion.
+        let is_first = self.looks_at == Some(at);
+        self.attempt.has_looked ^= is_first;
+        let looks = self.attempt.has_looked && self.looks_at <= Some(at);
+        // SAFETY: the caller's promise.
+        unsafe {
+            if looks && is_first {
+                note(state, Some(self.look(state, row)));
+            } else if !looks && core::mem::take(&mut self.attempt.has_met) {
+                // That row has gone since.
+                note(state, Some(self.lock_new(state, row, had)));
+            }
+        }
+        looks && !self.attempt.has_met
+    }
+
+    /// Asks for all values of the new row. The transaction `had` so many locks before.
+    ///
+    /// # Safety
+    /// As [`Self::ask`].
+    unsafe fn lock_new(
+        &self,
+        state: *mut pg_sys::ModifyTableState,
+        new: *mut pg_sys::TupleTableSlot,
+        had: u32,
+    ) -> Got {
+        // SAFETY: the caller's promise.
+        unsafe {
+            match self.lock_arbiters(state, new, had) {
+                Got::Enough => Got::Enough,
+                _ => self.lock_values(&self.others, state, new, Policy::Uncontested),
+            }
         }
     }
 
@@ -369,49 +500,36 @@ impl Target {
     /// inserted long ago.
     ///
     /// # Safety
-    /// As [`lock`].
-    unsafe fn ask(
-        &self,
+    /// As [`Self::ask`].
+    unsafe fn look(
+        &mut self,
         state: *mut pg_sys::ModifyTableState,
         new: *mut pg_sys::TupleTableSlot,
     ) -> Got {
         // SAFETY: the caller's promise. The row that is met has just been found.
         unsafe {
             let (estate, action) = ((*state).ps.state, on_conflict(state));
-            let (plan, info) = ((*state).ps.lefttree, self.info);
-            let had = (callbacks().rows_locked)();
-            match (action, self.source) {
-                _ if (callbacks().takes_values)() => {}
-                // The other places are for the rows that it changes.
-                (OnConflictAction::ONCONFLICT_UPDATE, Source::Insert) => {}
-                (OnConflictAction::ONCONFLICT_UPDATE, _) => return Got::Row,
-                _ => return Got::Enough,
+            if self.attempt.last_met.is_none() {
+                self.attempt.had = (callbacks().rows_locked)();
             }
-            if self.checks_first {
-                pg_sys::ExecConstraints(info, new, estate);
-            }
-            let lock_others = || self.lock_values(&self.others, state, new, Policy::Uncontested);
-            if !self.looks {
-                return match self.lock_arbiters(state, new, had) {
-                    Got::Enough => Got::Enough,
-                    _ => lock_others(),
-                };
-            }
-            // Then the values are the name of the row.
-            let by_key = matches!(&self.arbiters[..], [only] if only.hash.name == 0);
-            let mut last_met = None;
+            let (plan, info, had) = ((*state).ps.lefttree, self.info, self.attempt.had);
+            // Then all that is asked for is the name of the row.
+            let by_key = matches!(&self.arbiters[..], [only] if only.hash.name == 0)
+                && self.others.is_empty();
+            let mut is_duplicate = false;
             loop {
                 let mut met =
                     compat::conflicting_row(info, new, estate, (*info).ri_onConflictArbiterIndexes);
+                self.attempt.has_met = met.is_some();
                 let row = met.as_mut().and_then(|place| {
                     let place = pg_sys::Datum::from(&raw mut *place);
                     row_at(plan, (*info).ri_RelationDesc, place)
                 });
-                if last_met.replace(row).is_some_and(|last| last != row) && !by_key {
+                if self.attempt.last_met.replace(row).is_some_and(|last| last != row) && !by_key {
                     // It has no use for what it has got, which others may want.
                     (callbacks().free_rows)(had);
                 }
-                let got = match row {
+                let mut got = match row {
                     Some(row) => {
                         let purpose = match action {
                             OnConflictAction::ONCONFLICT_NOTHING => Purpose::Check,
@@ -422,12 +540,16 @@ impl Target {
                     }
                     None => self.lock_arbiters(state, new, had),
                 };
-                match got {
+                if met.is_none() && got == Got::Row {
+                    got = self.lock_values(&self.others, state, new, Policy::Uncontested);
+                }
+                match (got, met) {
                     // Whoever was waited for may have inserted, deleted or changed it.
-                    Got::Asked => {}
-                    Got::Enough => return got,
-                    _ if met.is_none() => return lock_others(),
-                    _ if met.is_some_and(|place| self.is_gone(state, new, place)) => {}
+                    (Got::Asked, _) => {}
+                    // The row that has one of its other values may have come after the look.
+                    (Got::Needless, None) if !core::mem::replace(&mut is_duplicate, true) => {}
+                    (Got::Enough, _) | (_, None) => return got,
+                    (_, Some(place)) if self.is_gone(state, place) => {}
                     _ => {
                         if action == OnConflictAction::ONCONFLICT_NOTHING {
                             // One server locks nothing, either.
@@ -448,11 +570,9 @@ impl Target {
     unsafe fn is_gone(
         &self,
         state: *mut pg_sys::ModifyTableState,
-        new: *mut pg_sys::TupleTableSlot,
         met: pg_sys::ItemPointerData,
     ) -> bool {
-        use pg_sys::LockWaitPolicy::{LockWaitBlock, LockWaitSkip};
-        use pg_sys::TM_Result::{TM_Deleted, TM_Updated, TM_WouldBlock};
+        use pg_sys::TM_Result::{TM_Deleted, TM_Updated};
         // SAFETY: the caller's promise.
         unsafe {
             let (estate, table) = ((*state).ps.state, (*self.info).ri_RelationDesc);
@@ -463,18 +583,7 @@ impl Target {
             }
             let (plan, mode) =
                 ((*state).ps.lefttree, pg_sys::ExecUpdateLockMode(estate, self.info));
-            let hold = |policy| {
-                with_reader(plan, table, |reader| reader.hold(met, mode, policy, &*estate))
-            };
-            let mut result = hold(LockWaitSkip);
-            if result == TM_WouldBlock {
-                // The server refuses a wrong row before it waits.
-                if !(*(*table).rd_att).constr.is_null() && !optimistic::checks_call_functions(table)
-                {
-                    pg_sys::ExecConstraints(self.info, new, estate);
-                }
-                result = hold(LockWaitBlock);
-            }
+            let result = with_reader(plan, table, |reader| reader.hold(met, mode, &*estate));
             [TM_Updated, TM_Deleted].contains(&result)
         }
     }
@@ -640,6 +749,25 @@ unsafe fn asked_indexes(
     }
 }
 
-const fn is_computed(index: &pg_sys::IndexInfo) -> bool {
-    !index.ii_Predicate.is_null() || !index.ii_Expressions.is_null()
+/// The places of the open indexes that keep a table's new rows apart, in the server's order.
+///
+/// # Safety
+/// They stay open while it is read.
+unsafe fn excluding(info: *mut pg_sys::ResultRelInfo) -> impl Iterator<Item = usize> {
+    // SAFETY: the caller's promise: there are so many indexes, each with what is known of it.
+    unsafe {
+        (0..(*info).ri_NumIndices as usize).filter(move |at| {
+            let index = *(*info).ri_IndexRelationDescs.add(*at);
+            !index.is_null()
+                && excludes_rows(index)
+                && (**(*info).ri_IndexRelationInfo.add(*at)).ii_ReadyForInserts
+        })
+    }
+}
+
+/// # Safety
+/// Its statement runs.
+unsafe fn is_computed(index: &pg_sys::IndexInfo) -> bool {
+    // SAFETY: the caller's promise.
+    !index.ii_Expressions.is_null() || unsafe { index_conditions::is_partial(index) }
 }

@@ -273,7 +273,6 @@ impl Reader {
         &self,
         mut place: ItemPointerData,
         mode: pg_sys::LockTupleMode::Type,
-        policy: pg_sys::LockWaitPolicy::Type,
         state: &pg_sys::EState,
     ) -> TM_Result::Type {
         let mut failure = pg_sys::TM_FailureData::default();
@@ -286,7 +285,7 @@ impl Reader {
                 self.slot,
                 state.es_output_cid,
                 mode,
-                policy,
+                pg_sys::LockWaitPolicy::LockWaitBlock,
                 0,
                 &raw mut failure,
             );

@@ -44,7 +44,10 @@ pub fn lock_unless(
     is_lost: IsLost<'_>,
 ) -> Got {
     let (me, header) = (proc::my_procno() as usize, shmem::header());
-    let peers = header.peers_set().difference(header.left_out_set());
+    let peers = match policy {
+        Policy::Unasked => NodeSet::EMPTY,
+        _ => header.peers_set().difference(header.left_out_set()),
+    };
     let wish = shmem::row_locks(|locks| match (policy, strength) {
         _ if locks.count(me) >= most() => Some((Wish::TooMany, false)),
         (Policy::Uncontested, _) if locks.is_contested(me, row, strength, peers) => None,

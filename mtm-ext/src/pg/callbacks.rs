@@ -129,6 +129,8 @@ pub enum Policy {
     Uncontested,
     /// Wait, or leave it to the votes: the statement can be executed again (specs/adr/0316).
     Optimistic,
+    /// Take it without asking: that only keeps out who comes later.
+    Unasked,
 }
 
 /// What became of it.
@@ -140,7 +142,7 @@ pub enum Got {
     Asked,
     /// Another node's transaction has it.
     Busy,
-    /// It is not locked, since the server is not going to take it.
+    /// Nobody is asked or waited for, since the server is not going to take it.
     Needless,
     /// The transaction has locked so many rows that nobody is asked for more.
     Enough,

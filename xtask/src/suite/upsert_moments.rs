@@ -10,6 +10,7 @@ use std::time::Duration;
 
 checks!("upsert_moments":
     the_row_that_is_met_goes,
+    the_row_of_a_duplicate_goes,
     a_row_comes_that_was_not_there,
     indexes_keep_their_conditions,
     what_a_check_has_locked_stays_locked,
@@ -94,6 +95,19 @@ fn the_row_that_is_met_goes(a: &Arena) -> Result<()> {
                 waits_on_another_node(a, "INSERT INTO um_goes VALUES (2, 9)")?;
             }
             Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+fn the_row_of_a_duplicate_goes(a: &Arena) -> Result<()> {
+    table(a, "um_twice")?;
+    let before = "DELETE FROM um_twice; INSERT INTO um_twice VALUES (1, 7), (2, 8)";
+    for sql in ["INSERT INTO um_twice VALUES (3, 7)", "UPDATE um_twice SET k = 7 WHERE id = 2"] {
+        let steps = [before, &format!("{sql} RETURNING id"), "DELETE FROM um_twice WHERE id = 1"];
+        at_each_moment(a, steps, |written| match written {
+            "" => Ok(()),
+            _ => waits_on_another_node(a, "INSERT INTO um_twice VALUES (4, 7)"),
         })?;
     }
     Ok(())

@@ -40,8 +40,8 @@ pub(super) unsafe fn excludes_rows(index: pg_sys::Relation) -> bool {
 }
 
 impl Entry<'_> {
-    /// Locks its names, unless the server is going to refuse it. That is looked for with [`Policy::Uncontested`], before a
-    /// wait; with the others the caller has seen to the rows that it meets.
+    /// Locks its names. Nobody is asked if the server is going to refuse it, though the row that is in its way may yet go.
+    /// That is looked for with [`Policy::Uncontested`], before a wait; with the others the caller has seen to such rows.
     ///
     /// # Safety
     /// Table and index are open, there is a value for each column of the index, and no page is locked.
@@ -52,10 +52,14 @@ impl Entry<'_> {
             let mut got = lock(policy);
             if got == Got::Busy && policy == Policy::Uncontested {
                 // SAFETY: the caller's promise.
-                if unsafe { self.stays_taken() } {
-                    return Got::Needless;
-                }
-                (got, policy) = (lock(Policy::Wait), Policy::Wait);
+                let next = match unsafe { self.stays_taken() } {
+                    true => {
+                        all = Got::Needless;
+                        Policy::Unasked
+                    }
+                    false => Policy::Wait,
+                };
+                (got, policy) = (lock(next), next);
             }
             match got {
                 Got::Row => {}

@@ -632,7 +632,7 @@ impl Target {
         indexes: &[Unique],
         state: *mut pg_sys::ModifyTableState,
         new: *mut pg_sys::TupleTableSlot,
-        policy: Policy,
+        mut policy: Policy,
     ) -> Got {
         let (mut all, old) = (Got::Row, self.source.old());
         for index in indexes {
@@ -648,6 +648,7 @@ impl Target {
             match unsafe { self.lock_entry(index, (*state).ps.state, new, policy) } {
                 Got::Row => {}
                 Got::Asked => all = Got::Asked,
+                Got::Needless => (all, policy) = (Got::Needless, Policy::Unasked),
                 last => return last,
             }
         }

@@ -299,24 +299,17 @@ fn try_commit(deferred: &Deferred) -> Result<(), Caught> {
     // subtransaction writes nothing. Interrupts are held but for the callback, which a user must be
     // able to cancel; an ERROR forgets how often they were.
     unsafe {
-        let (context, owner) = (pg_sys::CurrentMemoryContext, pg_sys::CurrentResourceOwner);
         let held = pg_sys::InterruptHoldoffCount;
-        pg_sys::BeginInternalSubTransaction(ptr::null());
-        pg_sys::MemoryContextSwitchTo(context);
-        let result = bgworker::catching(AssertUnwindSafe(|| {
-            pg_sys::InterruptHoldoffCount = 0;
-            crate::ffi::pg_guard_ffi_boundary(|| {
-                (deferred.callback)(XactEvent::XACT_EVENT_PRE_COMMIT, deferred.arg);
-            });
-        }));
-        pg_sys::InterruptHoldoffCount = held;
-        match result {
-            Ok(()) => pg_sys::ReleaseCurrentSubTransaction(),
-            Err(_) => pg_sys::RollbackAndReleaseCurrentSubTransaction(),
-        }
-        pg_sys::MemoryContextSwitchTo(context);
-        pg_sys::CurrentResourceOwner = owner;
-        result
+        crate::pg::xact::in_subtransaction(|| {
+            let result = bgworker::catching(AssertUnwindSafe(|| {
+                pg_sys::InterruptHoldoffCount = 0;
+                crate::ffi::pg_guard_ffi_boundary(|| {
+                    (deferred.callback)(XactEvent::XACT_EVENT_PRE_COMMIT, deferred.arg);
+                });
+            }));
+            pg_sys::InterruptHoldoffCount = held;
+            result
+        })
     }
 }
 

@@ -264,28 +264,21 @@ fn wait(body: impl Fn()) -> Result<(), Answer> {
     }
     pipe::send(&[Answer::Waits as u8]);
     while !pipe::more_waiting() && !pipe::is_readable() {
-        // SAFETY: inside a transaction. A part of it is begun and ended here, whatever happens in between, and what it has
-        // changed is put back; locks of the session outlive it. The handler does what handlers may do.
+        // SAFETY: inside a transaction; locks of the session outlive its part. The handler does what handlers may do.
         let outcome = unsafe {
             let clock = CLOCK
                 .with(|clock| *clock.get_or_init(|| sys::RegisterTimeout(sys::ANY_TIMEOUT, look)));
-            let (context, owner) = (pg_sys::CurrentMemoryContext, pg_sys::CurrentResourceOwner);
-            pg_sys::BeginInternalSubTransaction(core::ptr::null());
-            // Looking up names leaves a snapshot, for which who builds an index CONCURRENTLY would wait.
-            pg_sys::InvalidateCatalogSnapshot();
-            proc::allow_cancel();
-            let first = pg_sys::GetCurrentTimestamp() + i64::from(LOOK_MS) * 1000;
-            sys::enable_timeout_every(clock, first, LOOK_MS);
-            let outcome = bgworker::catching(AssertUnwindSafe(&body));
-            proc::hold_cancel();
-            sys::disable_timeout(clock, false);
-            match outcome {
-                Ok(()) => pg_sys::ReleaseCurrentSubTransaction(),
-                Err(_) => pg_sys::RollbackAndReleaseCurrentSubTransaction(),
-            }
-            pg_sys::MemoryContextSwitchTo(context);
-            pg_sys::CurrentResourceOwner = owner;
-            outcome
+            xact::in_subtransaction(|| {
+                // Looking up names leaves a snapshot, for which who builds an index CONCURRENTLY would wait.
+                pg_sys::InvalidateCatalogSnapshot();
+                proc::allow_cancel();
+                let first = pg_sys::GetCurrentTimestamp() + i64::from(LOOK_MS) * 1000;
+                sys::enable_timeout_every(clock, first, LOOK_MS);
+                let outcome = bgworker::catching(AssertUnwindSafe(&body));
+                proc::hold_cancel();
+                sys::disable_timeout(clock, false);
+                outcome
+            })
         };
         let Err(caught) = outcome else { return Ok(()) };
         match &caught.sqlstate {

@@ -59,6 +59,27 @@ pub fn nest_level() -> i32 {
     unsafe { pg_sys::GetCurrentTransactionNestLevel() }
 }
 
+/// Runs `body` in a subtransaction, which is rolled back if it returns an error. An ERROR it must catch itself.
+///
+/// # Safety
+/// Inside a transaction that is in progress.
+pub unsafe fn in_subtransaction<R, E>(body: impl FnOnce() -> Result<R, E>) -> Result<R, E> {
+    // SAFETY: the caller's promise. What the server changes at both ends is put back.
+    unsafe {
+        let (context, owner) = (pg_sys::CurrentMemoryContext, pg_sys::CurrentResourceOwner);
+        pg_sys::BeginInternalSubTransaction(core::ptr::null());
+        pg_sys::MemoryContextSwitchTo(context);
+        let outcome = body();
+        match outcome {
+            Ok(_) => pg_sys::ReleaseCurrentSubTransaction(),
+            Err(_) => pg_sys::RollbackAndReleaseCurrentSubTransaction(),
+        }
+        pg_sys::MemoryContextSwitchTo(context);
+        pg_sys::CurrentResourceOwner = owner;
+        outcome
+    }
+}
+
 /// The transaction's committed subtransactions.
 pub fn committed_children() -> Vec<u32> {
     let mut children = core::ptr::null_mut();

@@ -120,10 +120,7 @@ fn retryable(work: impl FnOnce()) {
             // Something that the statement names is gone, or there already, or needed by something new.
             let is_named = matches!(&code[..2], b"42" | b"3F" | b"2B")
                 && report.detail() != Some(dropped_roles::NEEDED_ELSEWHERE);
-            // Both have written one row of a catalog. The server does not translate this.
-            let is_written =
-                code == *b"XX000" && report.message().starts_with("tuple concurrently");
-            let has_changed = (is_named || is_written) && !replays();
+            let has_changed = (is_named || is_written_by_both(&error)) && !replays();
             if !has_met && !has_changed {
                 error.rethrow()
             }
@@ -137,6 +134,52 @@ fn retryable(work: impl FnOnce()) {
             )
         })
         .execute();
+}
+
+/// Whether another transaction has written the same row of a catalog. The server does not translate this.
+fn is_written_by_both(error: &CaughtError) -> bool {
+    matches!(error, CaughtError::PostgresError(report) | CaughtError::ErrorReport(report)
+        if report.sql_error_code() == PgSqlErrorCode::ERRCODE_INTERNAL_ERROR
+            && report.message().starts_with("tuple concurrently"))
+}
+
+/// # Safety
+/// A statement of the parser.
+unsafe fn grants_on_tables(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: read as what its tag says.
+    unsafe {
+        tag(stmt) == NodeTag::T_GrantStmt
+            && (*stmt.cast::<pg_sys::GrantStmt>()).objtype == pg_sys::ObjectType::OBJECT_TABLE
+    }
+}
+
+/// GRANT and REVOKE lock no table, whose row in the catalog a CLUSTER or VACUUM FULL of this node may be writing. They begin
+/// again behind that. A lock would let REVOKE wait for whom it is to stop.
+///
+/// # Safety
+/// Inside a transaction.
+unsafe fn past_rewrites(grant: impl Fn()) {
+    /// Each one has waited for another table's rewrite.
+    const MOST_TRIES: usize = 100;
+    let attempt = || {
+        PgTryBuilder::new(AssertUnwindSafe(|| {
+            grant();
+            Ok(())
+        }))
+        .catch_others(|error| Err(Box::new(error)))
+        .execute()
+    };
+    for tries in 1.. {
+        // SAFETY: the caller's promise.
+        match unsafe { xact::in_subtransaction(attempt) } {
+            Ok(()) => return,
+            // SAFETY: as the server does after each lock.
+            Err(error) if tries < MOST_TRIES && is_written_by_both(&error) => unsafe {
+                pg_sys::AcceptInvalidationMessages();
+            },
+            Err(error) => error.rethrow(),
+        }
+    }
 }
 
 fn apply_message(payload: &[u8]) {
@@ -279,6 +322,8 @@ fn execute(s: &Statement) {
                     run(raw, &text);
                     impersonation::finish(s);
                 });
+            } else if grants_on_tables((*raw).stmt) {
+                past_rewrites(|| run(pg_sys::copyObjectImpl(raw.cast()).cast(), &text));
             } else {
                 owned_objects::only(listed, (*raw).stmt, || run(raw, &text));
             }

@@ -5,8 +5,9 @@ use super::arena::Arena;
 use super::checks;
 use super::concurrently::indexes;
 use super::on_the_side::owner;
+use super::row_waits::{table, while_shows};
 use crate::wait::until;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 
 checks!("maintenance":
@@ -19,6 +20,7 @@ checks!("maintenance":
     event_triggers_see_only_users,
     event_triggers_forbid_only_users,
     copies_of_an_index_are_rebuilt_on_their_node,
+    privileges_change_beside_a_rewrite,
 );
 
 fn cluster_marks_the_index_everywhere(a: &Arena) -> Result<()> {
@@ -215,4 +217,61 @@ fn partitions_marked_before_a_failure(a: &Arena) -> Result<()> {
     ensure!(error.state == "55P03", "{error}");
     a.same("SELECT indisclustered FROM pg_index WHERE indrelid = 'mt_half1'::regclass")?;
     a.run(1, "DROP TABLE mt_half").map(drop)
+}
+
+/// Who builds its second index stands at a gate of his node, if that is closed.
+fn gated_table(a: &Arena, name: &str) -> Result<()> {
+    table(a, name)?;
+    a.run(
+        1,
+        &format!(
+            "CREATE OR REPLACE FUNCTION mt_gate(v int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS
+                 'BEGIN IF current_setting(''application_name'') = ''rewrites'' THEN
+                      PERFORM pg_advisory_xact_lock_shared(hashtext(''mt_gate'')); END IF; RETURN v; END';
+             CREATE INDEX ON {name}(mt_gate(v))"
+        ),
+    )
+    .map(drop)
+}
+
+/// Node 1 commits `sql` while node 2 is in the midst of `rewrite`. Neither is repeated, and both succeed.
+fn beside_a_rewrite(a: &Arena, rewrite: &str, sql: &str) -> Result<()> {
+    let (gate, rewriter, writer) = (a.on(2)?, a.on(2)?, a.on(1)?);
+    gate.run("SELECT pg_advisory_lock(hashtext('mt_gate'))")?;
+    rewriter.run("SET application_name = rewrites; SET multimaster.statement_retries = 0")?;
+    let waits = "SELECT count(*) FROM pg_locks WHERE NOT granted AND locktype <> 'advisory'";
+    let writer_waits = format!(
+        "SELECT count(*) FROM pg_stat_activity WHERE pid = {} AND wait_event_type = 'Lock'",
+        writer.backend()?
+    );
+    let rewritten = while_shows(a, (2, "wait_event = 'advisory'"), &rewriter, rewrite, || {
+        let (written, opened) = Arena::both(
+            || writer.run(&format!("BEGIN; {sql}; COMMIT")),
+            || {
+                let seen = until("it waits for the rewrite", Duration::from_secs(20), || {
+                    Ok((a.ask(2, waits)? != "0" || a.ask(1, &writer_waits)? != "0").then_some(()))
+                });
+                gate.run("SELECT pg_advisory_unlock_all()")?;
+                seen
+            },
+        );
+        opened?;
+        written.map(drop).with_context(|| format!("{sql} beside {rewrite}"))
+    })?;
+    rewritten.map(drop).with_context(|| format!("{rewrite} beside {sql}"))
+}
+
+/// Both write the table's row in the catalog, and only one of them locks the table.
+fn privileges_change_beside_a_rewrite(a: &Arena) -> Result<()> {
+    gated_table(a, "mt_granted")?;
+    a.run(1, "ALTER TABLE mt_granted CLUSTER ON mt_granted_pkey")?;
+    for rewrite in ["VACUUM FULL mt_granted", "CLUSTER mt_granted USING mt_granted_pkey"] {
+        for (change, has) in
+            [("GRANT SELECT ON mt_granted TO", "t"), ("REVOKE SELECT ON mt_granted FROM", "f")]
+        {
+            beside_a_rewrite(a, rewrite, &format!("{change} PUBLIC"))?;
+            a.expect("SELECT has_table_privilege('public', 'mt_granted', 'SELECT')", has)?;
+        }
+    }
+    Ok(())
 }

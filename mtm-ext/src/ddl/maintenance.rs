@@ -64,6 +64,32 @@ pub(super) unsafe fn may_validate(stmt: *const pg_sys::Node) -> bool {
     }
 }
 
+/// Whether a CLUSTER or a REINDEX is going to ask all nodes for its commit, while it has its table locked.
+///
+/// # Safety
+/// One of these, which is about to run.
+pub(super) unsafe fn commits_with_locks(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise; it is read as what its tag says. Look-ups that give 0 for what is missing.
+    unsafe {
+        let marks_anew = |table: Oid| {
+            let name = (*stmt.cast::<pg_sys::ClusterStmt>()).indexname;
+            let index = pg_sys::get_relname_relid(name, pg_sys::get_rel_namespace(table));
+            pg_sys::get_rel_relkind(index) as u8 == pg_sys::RELKIND_INDEX
+                && !pg_sys::get_index_isclustered(index)
+        };
+        let is_concurrent = tag(stmt) == NodeTag::T_ReindexStmt
+            && elements::<pg_sys::DefElem>((*stmt.cast::<pg_sys::ReindexStmt>()).params)
+                .into_iter()
+                .any(|param| {
+                    bytes((*param).defname) == b"concurrently" && pg_sys::defGetBoolean(param)
+                });
+        !is_concurrent
+            && session::writes(Protocol::THIRD)
+            && (rewritten(stmt).and_then(|(_, marked)| marked).is_some_and(marks_anew)
+                || may_validate(stmt))
+    }
+}
+
 /// The tables that CLUSTER or VACUUM FULL names, and the one of them whose index it marks.
 unsafe fn rewritten(stmt: *const pg_sys::Node) -> Option<(Vec<Oid>, Option<Oid>)> {
     // SAFETY: each arm reads the node as what its tag says.

@@ -21,6 +21,8 @@ checks!("maintenance":
     event_triggers_forbid_only_users,
     copies_of_an_index_are_rebuilt_on_their_node,
     privileges_change_beside_a_rewrite,
+    writers_wait_for_a_cluster_that_marks,
+    writers_wait_for_a_repair,
 );
 
 fn cluster_marks_the_index_everywhere(a: &Arena) -> Result<()> {
@@ -272,6 +274,32 @@ fn privileges_change_beside_a_rewrite(a: &Arena) -> Result<()> {
             beside_a_rewrite(a, rewrite, &format!("{change} PUBLIC"))?;
             a.expect("SELECT has_table_privilege('public', 'mt_granted', 'SELECT')", has)?;
         }
+    }
+    Ok(())
+}
+
+/// Its commit needs the other nodes, whose commits need its table.
+fn writers_wait_for_a_cluster_that_marks(a: &Arena) -> Result<()> {
+    gated_table(a, "mt_marked")?;
+    for sql in ["UPDATE mt_marked SET v = 1", "GRANT SELECT ON mt_marked TO PUBLIC"] {
+        a.run(1, "ALTER TABLE mt_marked SET WITHOUT CLUSTER")?;
+        beside_a_rewrite(a, "CLUSTER mt_marked USING mt_marked_pkey", sql)?;
+    }
+    a.expect("SELECT sum(v) FROM mt_marked", "10")
+}
+
+/// The same for who makes an index valid.
+fn writers_wait_for_a_repair(a: &Arena) -> Result<()> {
+    gated_table(a, "mt_repaired")?;
+    a.run(1, "ALTER TABLE mt_repaired CLUSTER ON mt_repaired_pkey")?;
+    for rewrite in ["REINDEX TABLE mt_repaired", "CLUSTER mt_repaired"] {
+        a.run(1, "UPDATE mt_repaired SET v = 0")?;
+        a.on(1)?.refused("CREATE INDEX CONCURRENTLY mt_inverse ON mt_repaired((1 / v))")?;
+        // The rewrite would index a deleted row, too, while somebody may see it.
+        a.run(1, "TRUNCATE mt_repaired; INSERT INTO mt_repaired VALUES (1, 1)")?;
+        beside_a_rewrite(a, rewrite, "UPDATE mt_repaired SET v = 2")?;
+        ensure!(!a.same(&indexes("mt_repaired"))?.contains("invalid"), "invalid after {rewrite}");
+        a.run(1, "DROP INDEX mt_inverse")?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ mod maintained;
 
 use super::dependents::{self, Object, relation};
 use super::views;
-use crate::ddl::owned_objects;
+use crate::ddl::{maintenance, owned_objects};
 use crate::pg::encoding::SqlText;
 use crate::pg::parse::{elements, look_up, tag};
 use crate::pg::spi::Spi;
@@ -77,7 +77,9 @@ impl Tables {
                 }
                 NodeTag::T_TruncateStmt => tables.truncated(&*stmt.cast()),
                 NodeTag::T_RefreshMatViewStmt => tables.refreshed(&*stmt.cast()),
-                NodeTag::T_ReindexStmt | NodeTag::T_ClusterStmt if !is_alone => {
+                NodeTag::T_ReindexStmt | NodeTag::T_ClusterStmt
+                    if !is_alone || maintenance::commits_with_locks(stmt) =>
+                {
                     tables.rebuilt(stmt)
                 }
                 NodeTag::T_CommentStmt | NodeTag::T_SecLabelStmt => tables.annotated(stmt),

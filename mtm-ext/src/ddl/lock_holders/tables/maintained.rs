@@ -22,7 +22,7 @@ impl Tables {
     }
 
     /// REINDEX and CLUSTER act on this node. But their transaction may go on to rows of a writer elsewhere, whose commit
-    /// would wait for them here.
+    /// would wait for them here; or need his node for its own commit.
     ///
     /// # Safety
     /// One of these, inside a transaction.

@@ -334,3 +334,16 @@ fn a_circle_within_one_server_gets_no_second_victim() {
         assert_eq!(locks.met(MOST, TABLE, search, is_back), met);
     }
 }
+
+#[test]
+fn locks_that_are_taken_again_are_not_left_to_the_first_try() {
+    let mut world = World::new();
+    let (ticket, _) = world.manager(1).begin_locking(0, NodeSet::only(id(0)));
+    let (mut locks, locker) =
+        (world.manager(0), Locker { ticket, steps_back: false, goes_first: false });
+    let proxy = locks.begin_proxy(MOST, locker);
+    (proxy.commits, proxy.heir, proxy.is_relieved) =
+        (Some("MTM-2-7-1".parse().unwrap()), Some(0), true);
+    let proxy = locks.begin_proxy(MOST, locker);
+    assert_eq!((proxy.commits, proxy.heir, proxy.is_relieved), (None, None, false));
+}

@@ -310,6 +310,7 @@ pub(super) fn decide_alone(xid: LocalXid, work: Option<&Work>) -> Lsn {
             return announced;
         }
         proc::check_interrupts();
+        crate::ddl::lock_holders::renew_locks();
         retries -= 1;
     }
 }
@@ -396,6 +397,8 @@ fn stamp(xid: LocalXid, operation: Option<Operation>) -> Gid {
             }
         }
         proc::check_interrupts();
+        // A node may have come meanwhile.
+        crate::ddl::lock_holders::renew_lost_locks();
     }
 }
 

@@ -46,6 +46,8 @@ pub(super) fn is_possible() -> bool {
         && !crate::pg::session::is_replica()
         && !crate::rows::replica_mode::has_said()
         && !foreign_data::is_used()
+        // Only who announces looks whether his proxies are there.
+        && !crate::ddl::lock_holders::relies_on_proxies()
         && !crate::rows::custom_settings::has_said()
         && crate::rows::unidentified::table().is_none()
         && !walwake::has_synchronous_standbys()

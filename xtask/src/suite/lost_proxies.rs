@@ -3,11 +3,12 @@
 use super::absent_node::frozen;
 use super::arena::Arena;
 use super::checks;
-use super::failover::go_on_without;
+use super::failing::admin;
+use super::failover::{all_online, go_on_without};
 use super::lock_table::fill;
 use super::row_waits::{table, while_waits};
 use super::value_waits::fails;
-use crate::session::Session;
+use crate::session::{Rows, Session, SqlError};
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
@@ -17,6 +18,7 @@ checks!("lost_proxies":
     after_a_schema_change,
     ended_while_in_line,
     a_node_returns,
+    ended_before_another_try,
     no_room,
 );
 
@@ -102,6 +104,48 @@ fn a_node_returns(a: &Arena) -> Result<()> {
     })?;
     is_passed(a, &lockers[0], "COMMIT", 3, "lp_back")?;
     Ok(lockers[1].run("COMMIT").map(drop)?)
+}
+
+/// The server tries a commit again when a node leaves (specs/adr/0309).
+fn ended_before_another_try(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE lp_gate(id int)")?;
+    table(a, "lp_again")?;
+    table(a, "lp_calm")?;
+    let (passed, calm) = (locker(a, "lp_again")?, locker(a, "lp_calm")?);
+    let (writer, holder) = (a.on(2)?, admin(a, 3)?);
+    for locker in [&passed, &calm] {
+        locker.run("INSERT INTO lp_gate VALUES (1)")?;
+    }
+    holder.run("BEGIN; LOCK lp_gate")?;
+    let waiting =
+        "SELECT count(*) FROM pg_locks WHERE relation = 'lp_gate'::regclass AND NOT granted";
+    let answers = std::thread::scope(|scope| -> Result<Vec<Result<Rows, SqlError>>> {
+        let mut commits = Vec::new();
+        let came = [&passed, &calm].into_iter().try_for_each(|locker| {
+            commits.push(scope.spawn(|| locker.run("COMMIT")));
+            until("it waits on node 3", WITHIN, || {
+                Ok((holder.one(waiting)? == commits.len().to_string()).then_some(()))
+            })
+        });
+        let came = came.and_then(|()| {
+            terminate(a)?;
+            Ok(writer.run(&format!("BEGIN; {}", insert_once("lp_again", 12)))?)
+        });
+        a.cluster.node(3)?.freeze();
+        a.cluster.node(3)?.kill()?;
+        let answers = commits.into_iter().map(|one| one.join().expect("no panic in a client"));
+        let answers = answers.collect();
+        came.map(|_| answers)
+    });
+    let written = writer.run("COMMIT");
+    a.cluster.node(3)?.start()?;
+    all_online(a)?;
+    let answers = answers?;
+    written?;
+    let is_refused = answers[0].as_ref().is_err_and(|error| error.state == "40001");
+    ensure!(is_refused && answers[1].is_ok(), "{answers:?}");
+    a.expect("SELECT id FROM lp_again WHERE v = 1", "12")?;
+    a.expect("SELECT id FROM lp_calm WHERE v = 1", "11")
 }
 
 fn no_room(a: &Arena) -> Result<()> {

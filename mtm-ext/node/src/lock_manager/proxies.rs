@@ -252,7 +252,8 @@ impl LockManager<'_> {
             // They stay firm when a statement within that one locks more.
             proxy.tentative = 0;
         }
-        proxy.locker = locker;
+        // Its locker may try his commit again: who applies the first try inherits nothing any more.
+        *proxy = Proxy { tentative: proxy.tentative, searches: proxy.searches, ..fresh };
         proxy
     }
 

@@ -61,6 +61,8 @@ thread_local! {
     static HELD: RefCell<HashMap<Object, Vec<Held>>> = RefCell::default();
     /// The number of this process' last statement that has asked.
     static NUMBER: Cell<u64> = const { Cell::new(0) };
+    /// That of the last one that has taken the locks of earlier ones again.
+    static RENEWED: Cell<u64> = const { Cell::new(0) };
     /// Whether the running transaction is a locker.
     static LOCKS: Cell<bool> = const { Cell::new(false) };
     /// Whether the proxies' last locks are tentative.
@@ -162,18 +164,33 @@ fn without_proxy(number: u64) -> Option<NodeId> {
     LINKS.with_borrow_mut(|links| links.lacking(members, number)).iter().next()
 }
 
+/// The number of the statement since which every member must have had a proxy, if there is a `LOCK TABLE`.
+fn relied_since() -> Option<u64> {
+    let first =
+        |all: &Vec<Statement>| Some(all.iter().find(|one| !one.relied_on.is_empty())?.number);
+    Some(STATEMENTS.with_borrow(first)?.max(RENEWED.get()))
+}
+
+/// Whether the running transaction has locks of which the votes know nothing.
+pub(crate) fn relies_on_proxies() -> bool {
+    relied_since().is_some()
+}
+
 /// Before the members are asked to commit. Where a proxy has ended, or a node has come, somebody may have read a table past
 /// `LOCK TABLE`. If he has written to it he still has it there, for he cannot commit before this transaction ends.
 pub(crate) fn renew_lost_locks() {
-    if !LOCKS.get() {
-        return;
+    if relied_since().and_then(without_proxy).is_some() {
+        renew_locks();
     }
-    let relies =
-        |all: &Vec<Statement>| Some(all.iter().find(|one| !one.relied_on.is_empty())?.number);
-    if STATEMENTS.with_borrow(relies).and_then(without_proxy).is_some() {
+}
+
+/// The same before they are asked again. Proxies that are there may have left their locks to who has applied the first try.
+pub(crate) fn renew_locks() {
+    if relies_on_proxies() {
         let targets = STATEMENTS
             .with_borrow(|all| all.iter().flat_map(|one| one.relied_on.clone()).collect());
         lock(targets, Policy::Ask, Need::Renewal);
+        RENEWED.set(NUMBER.get());
         statement_ended();
     }
 }
@@ -280,7 +297,7 @@ fn refuse(table: &Place) -> ! {
 fn refuse_renewal() -> ! {
     report::error(
         PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
-        "could not serialize access: another node uses a table that this transaction has locked",
+        "could not serialize access: another node may have used a table that this transaction has locked",
         "That node has returned since LOCK TABLE, or the session that had the lock there was ended.",
         "Try the transaction again.",
     )
@@ -341,9 +358,13 @@ pub(crate) fn part_rolled_back(part: pg_sys::SubTransactionId) {
     }
 }
 
-/// The running transaction is about to be announced under this name.
+/// The running transaction is about to be announced under this name. An ERROR if the members have changed since it has
+/// looked for lost locks: it may wait for nothing now.
 pub(crate) fn commits(gid: Gid) {
     if LOCKS.get() {
+        if relied_since().and_then(without_proxy).is_some() {
+            refuse_renewal();
+        }
         send(&Order::Commits(gid));
     }
 }

@@ -29,7 +29,8 @@ pub(super) use dependents::with_columns_of;
 pub(super) use described::{lock_altered, lock_needed_names, lock_parts_of_name, was_replaced};
 pub(super) use locker::statement_ended;
 pub(crate) use locker::{
-    commits, locks_released, part_rolled_back, renew_lost_locks, transaction_ended,
+    commits, locks_released, part_rolled_back, relies_on_proxies, renew_locks, renew_lost_locks,
+    transaction_ended,
 };
 pub(super) use objects::{lock_schema_of, lock_shared, lock_types_of};
 pub(crate) use on_peer::await_users;

@@ -19,7 +19,7 @@ pub mod message;
 mod node;
 pub mod older_reasons;
 mod peer_message;
-mod place_set;
+pub mod place_set;
 pub mod protocol;
 pub mod reach;
 pub mod refusals;

@@ -1,12 +1,12 @@
-//! The places that are in use. Each request of another node is compared with these, and a server may have thousands of
-//! others.
+//! The places of processes that are in use for something. Each request and each commit is compared with these, and a server
+//! may have thousands of others.
 
 /// PostgreSQL has no more processes.
 const MOST_PLACES: usize = 1 << 18;
 
 /// A set of places.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PlaceSet {
+pub struct PlaceSet {
     words: [u64; MOST_PLACES / 64],
     /// So many of them have ever had a member.
     used: usize,
@@ -14,15 +14,18 @@ pub(crate) struct PlaceSet {
 }
 
 impl PlaceSet {
-    pub(crate) const EMPTY: Self = Self { words: [0; MOST_PLACES / 64], used: 0, members: 0 };
+    /// It has no member.
+    pub const EMPTY: Self = Self { words: [0; MOST_PLACES / 64], used: 0, members: 0 };
 
-    pub(crate) fn insert(&mut self, at: usize) {
+    /// Makes a place a member.
+    pub fn insert(&mut self, at: usize) {
         self.members += usize::from(!self.contains(at));
         self.words[at / 64] |= 1 << (at % 64);
         self.used = self.used.max(at / 64 + 1);
     }
 
-    pub(crate) fn remove(&mut self, at: usize) {
+    /// Takes it out, if it is one.
+    pub fn remove(&mut self, at: usize) {
         self.members -= usize::from(self.contains(at));
         self.words[at / 64] &= !(1 << (at % 64));
     }
@@ -35,8 +38,8 @@ impl PlaceSet {
         self.members == 0
     }
 
-    /// In ascending order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = usize> {
+    /// Its members in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = usize> {
         self.words[..self.used].iter().enumerate().flat_map(|(number, word)| {
             let some = |bits: u64| (bits != 0).then_some(bits);
             let rests = core::iter::successors(some(*word), move |bits| some(bits & (bits - 1)));

@@ -11,6 +11,7 @@ use mtm_dmq::ring::Ring;
 use mtm_node::advisory;
 use mtm_node::group::Groups;
 use mtm_node::lock_manager::{self, pool_size};
+use mtm_node::place_set::PlaceSet;
 use mtm_node::standby::Keeping;
 use mtm_node::table::Slot;
 use mtm_node::user::User;
@@ -26,7 +27,7 @@ pub(super) struct Shared {
     pub(super) core: *mut Option<Core>,
     pub(super) deferred: *mut Deferred,
     pub(super) backends: *mut Backend,
-    pub(super) busy: *mut u64,
+    pub(super) busy: *mut PlaceSet,
     pub(super) refusals: *mut Option<RefusalCopy>,
     pub(super) applications: *mut Applications,
     pub(super) wanted_rows: *mut [AtomicU64; 2],
@@ -106,7 +107,7 @@ fn total() -> usize {
         + align(size_of::<Option<Core>>())
         + align(size_of::<Deferred>())
         + align(sizes.backends * size_of::<Backend>())
-        + align(sizes.backends.div_ceil(64) * 8)
+        + align(size_of::<PlaceSet>())
         + align(sizes.backends * size_of::<Option<RefusalCopy>>())
         + align(sizes.backends * size_of::<Applications>())
         + align(sizes.backends * size_of::<[AtomicU64; 2]>())
@@ -166,7 +167,7 @@ extern "C-unwind" fn startup() {
         let deferred = core.add(align(size_of::<Option<Core>>()));
         let backends = deferred.add(align(size_of::<Deferred>()));
         let busy = backends.add(align(sizes.backends * size_of::<Backend>()));
-        let refusals = busy.add(align(sizes.backends.div_ceil(64) * 8));
+        let refusals = busy.add(align(size_of::<PlaceSet>()));
         let n_entries = entries();
         let applications = refusals.add(align(sizes.backends * size_of::<Option<RefusalCopy>>()));
         let wanted_rows = applications.add(align(sizes.backends * size_of::<Applications>()));
@@ -243,6 +244,7 @@ unsafe fn format_memory(shared: &Shared) {
         }
         shared.core.write(None);
         shared.deferred.write(Deferred::NONE);
+        shared.busy.write(PlaceSet::EMPTY);
         for i in 0..shared.n_backends {
             shared.backends.add(i).write(Backend::FREE);
             shared.refusals.add(i).write(None);

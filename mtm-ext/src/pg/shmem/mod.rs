@@ -137,7 +137,7 @@ pub fn node<R>(body: impl FnOnce(&mut NodeState) -> R) -> R {
                 slots: core::slice::from_raw_parts_mut(shared.entries, shared.n_entries),
                 users: core::slice::from_raw_parts_mut(shared.users, shared.n_users),
                 backends: core::slice::from_raw_parts_mut(shared.backends, shared.n_backends),
-                busy: core::slice::from_raw_parts_mut(shared.busy, shared.n_backends.div_ceil(64)),
+                busy: &mut *shared.busy,
                 refusals: core::slice::from_raw_parts_mut(shared.refusals, shared.n_backends),
                 applications: core::slice::from_raw_parts_mut(
                     shared.applications,

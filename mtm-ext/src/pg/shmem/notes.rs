@@ -8,6 +8,7 @@ use mtm_core::{GenNum, Gid, Instant, NodeId, NodeSet, Token};
 use mtm_generations as generations;
 use mtm_node::group::{Arrival, Groups, Rhythm};
 use mtm_node::message::{MAX_TEXT, Refusal};
+use mtm_node::place_set::PlaceSet;
 use mtm_node::reach::Reach;
 use mtm_node::table::{Slot, Table};
 use mtm_node::user::{Obstacle, Operation, User, Users};
@@ -339,8 +340,8 @@ pub struct NodeState {
     pub(super) users: &'static mut [Slot<User>],
     /// By process.
     pub backends: &'static mut [Backend],
-    /// A bit for each of them that commits or waits to read: of hundreds, a few.
-    pub(super) busy: &'static mut [u64],
+    /// Those of them that commit or wait to read: of hundreds, a few.
+    pub(super) busy: &'static mut PlaceSet,
     /// The first refusal that came, by process as `backends`: apart from them, for it is large.
     pub refusals: &'static mut [Option<RefusalCopy>],
     /// By process, too.
@@ -397,12 +398,7 @@ impl NodeState {
 
     /// The processes that commit or wait to read.
     pub fn busy(&self) -> impl Iterator<Item = (ProcNo, &Backend)> {
-        let bits = |(word, bits): (usize, &u64)| {
-            let rest = |bits: &u64| Some(bits & (bits - 1)).filter(|rest| *rest != 0);
-            let all = core::iter::successors(Some(*bits).filter(|bits| *bits != 0), rest);
-            all.map(move |bits| 64 * word + bits.trailing_zeros() as usize)
-        };
-        self.busy.iter().enumerate().flat_map(bits).map(|at| (at as ProcNo, &self.backends[at]))
+        self.busy.iter().map(|at| (at as ProcNo, &self.backends[at]))
     }
 
     /// Those of them that are such.
@@ -414,8 +410,7 @@ impl NodeState {
     fn note_busy(&mut self) {
         let (at, mine) = (proc::my_procno() as usize, self.mine());
         let is_busy = mine.reads.is_some() || mine.gid.is_some() || mine.changes.is_some();
-        self.busy[at / 64] =
-            self.busy[at / 64] & !(1 << (at % 64)) | u64::from(is_busy) << (at % 64);
+        if is_busy { self.busy.insert(at) } else { self.busy.remove(at) }
     }
 
     /// The process that announced this transaction.

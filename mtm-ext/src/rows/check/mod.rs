@@ -135,6 +135,17 @@ impl Group {
     }
 }
 
+/// What is checked of a transaction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Extent {
+    #[default]
+    All,
+    /// See [`Pending::only_lock_parents`].
+    Parents,
+    /// The origin's session had these checks switched off.
+    Nothing,
+}
+
 /// The checks that wait.
 #[derive(Default)]
 pub(super) struct Pending {
@@ -146,10 +157,7 @@ pub(super) struct Pending {
     plans: Plans,
     /// Foreign keys as they were found, with the invalidations seen then.
     constraints: HashMap<u32, Constraint>,
-    /// The origin's session had these checks switched off.
-    unchecked: bool,
-    /// See [`Self::only_lock_parents`].
-    only_parents: bool,
+    extent: Extent,
     /// The rows that come now were written in replica mode.
     is_replica: bool,
 }
@@ -160,21 +168,20 @@ impl Pending {
         self.groups.clear();
         self.suspects.clear();
         self.moving.clear();
-        self.unchecked = false;
-        self.only_parents = false;
+        self.extent = Extent::All;
         self.is_replica = false;
     }
 
     /// The origin's session made no such checks: none are made here.
     pub(super) fn switch_off(&mut self) {
         self.begin();
-        self.unchecked = true;
+        self.extent = Extent::Nothing;
     }
 
     /// Others have checked this transaction, and its parents are to stay. An ERROR if finding one takes a user's
     /// function: no origin waits that could end it.
     pub(super) const fn only_lock_parents(&mut self) {
-        self.only_parents = true;
+        self.extent = Extent::Parents;
     }
 
     /// Whether the rows that follow were written in replica mode.
@@ -194,7 +201,7 @@ impl Pending {
 
     /// These tables have got the origin's rows in place of theirs. Inside a transaction.
     pub(super) fn rewritten(&mut self, tables: &[Oid]) {
-        if !self.unchecked {
+        if self.extent != Extent::Nothing {
             self.suspects.extend(tables.iter().copied().flat_map(Referring::unknown_to_origin));
         }
     }
@@ -232,7 +239,7 @@ impl Pending {
         new: *mut pg_sys::TupleTableSlot,
         recheck: *mut pg_sys::List,
     ) {
-        if self.unchecked {
+        if self.extent == Extent::Nothing {
             return;
         }
         for rule in open.rules.iter().filter(|rule| rule.on_update) {
@@ -329,7 +336,11 @@ impl Pending {
     /// # Safety
     /// The table is open.
     unsafe fn add(&mut self, open: &Open, rule: &Rule, row: pg_sys::ItemPointerData) {
-        let is_wanted = !self.unchecked && (!self.only_parents || rule.want == Want::Parent);
+        let is_wanted = match self.extent {
+            Extent::All => true,
+            Extent::Parents => rule.want == Want::Parent,
+            Extent::Nothing => false,
+        };
         if is_wanted && rule.fires(self.is_replica) {
             // SAFETY: the caller's promise.
             unsafe { self.group(open, rule) }.rows.push(row);
@@ -368,7 +379,7 @@ impl Pending {
         // SAFETY: the caller's promise.
         unsafe {
             self.check(|_| true);
-            if self.only_parents {
+            if self.extent == Extent::Parents {
                 return;
             }
             for table in core::mem::take(&mut self.suspects) {
@@ -382,7 +393,7 @@ impl Pending {
             return;
         }
         let mut groups = core::mem::take(&mut self.groups);
-        let _refused = self.only_parents.then(function_rights::Refused::begin);
+        let _refused = (self.extent == Extent::Parents).then(function_rights::Refused::begin);
         // SAFETY: the caller's promise.
         unsafe {
             checking(|| {

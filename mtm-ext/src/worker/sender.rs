@@ -248,7 +248,7 @@ fn pump(node: NodeId, link: &mut Link, set: &WaitSet) -> Result<(), ConnError> {
     let now = proc::now();
     let mut message = Vec::new();
     if now >= link.next_heartbeat {
-        // From here, where no disk is waited for: a slow one must not look like a dead node.
+        // From here, where only aborts wait for the disk: a slow one must not look like a dead node.
         let interval = u64::from(guc::HEARTBEAT_SEND_TIMEOUT.get().unsigned_abs()) * 1000;
         link.next_heartbeat = now.plus_us(interval);
         Wire::Alive(identity::told(node), now).encode(&mut message);

@@ -10,6 +10,8 @@ thread_local! {
     /// What the session's replication origin was before it was marked.
     static MARKED: Cell<Option<Origin>> = const { Cell::new(None) };
     static HELD: Cell<bool> = const { Cell::new(false) };
+    /// The mark of a peer's rows, while this subtransaction does without it.
+    static LIFTED: Cell<Option<(pg_sys::SubTransactionId, Origin)>> = const { Cell::new(None) };
 }
 
 /// A session's replication origin, and the place there that its transaction comes from.
@@ -122,6 +124,24 @@ pub fn mark_rows_of(origin: mtm_core::NodeId) {
     Origin { id: ROWS_OF_PEERS + u16::from(origin.get()), lsn: 0, timestamp: 0 }.mark();
 }
 
+/// A subtransaction begins, perhaps in a function of an index. If it is rolled back, the server notes from version 16 on how
+/// far the session's origin has come, before any hook is called; the mark of a peer's rows is no origin that could say.
+pub(super) fn part_begins(part: pg_sys::SubTransactionId) {
+    let origin = Origin::current();
+    if MARKED.get().is_some() && is_row_of_peer(origin.id) {
+        LIFTED.set(Some((part, origin)));
+        Origin { id: DO_NOT_REPLICATE, ..origin }.set();
+    }
+}
+
+/// It has ended.
+pub(super) fn part_ended(part: pg_sys::SubTransactionId) {
+    if let Some((_, origin)) = LIFTED.get().filter(|(by, _)| *by == part) {
+        LIFTED.set(None);
+        origin.set();
+    }
+}
+
 /// PostgreSQL's `DoNotReplicateId`.
 const DO_NOT_REPLICATE: pg_sys::RepOriginId = pg_sys::RepOriginId::MAX;
 
@@ -151,6 +171,7 @@ pub fn refuse_origin_of_peers() {
 /// Undoes the marks.
 pub fn unmark_commit_record() {
     other_databases::unmark_commit();
+    LIFTED.set(None);
     // SAFETY: variables of this process. An ERROR resets the holdoff count, hence the check;
     // CommitTransaction and AbortTransaction hold one themselves.
     unsafe {

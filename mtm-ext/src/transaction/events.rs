@@ -1,6 +1,6 @@
 //! Events of transactions: what PostgreSQL tells us when they end.
 
-use super::commit_record::unmark_commit_record;
+use super::commit_record::{self, unmark_commit_record};
 use crate::pg::callbacks::callbacks;
 use crate::pg::xact::{do_what_can_fail, full_xid, unmark_replicable};
 use crate::rows::{custom_settings, large_objects, replica_mode};
@@ -120,10 +120,12 @@ extern "C-unwind" fn subxact_event(
 ) {
     match event {
         pg_sys::SubXactEvent::SUBXACT_EVENT_START_SUB => {
+            commit_record::part_begins(mine);
             write_locks::part_begins();
             (callbacks().part_begins)();
         }
         pg_sys::SubXactEvent::SUBXACT_EVENT_COMMIT_SUB => {
+            commit_record::part_ended(mine);
             ddl::subtransaction_ended(true);
             notify::part_ended(false);
             large_objects::part_ended(false);
@@ -131,6 +133,7 @@ extern "C-unwind" fn subxact_event(
             (callbacks().part_ended)(false);
         }
         pg_sys::SubXactEvent::SUBXACT_EVENT_ABORT_SUB => {
+            commit_record::part_ended(mine);
             ddl::subtransaction_ended(false);
             notify::part_ended(true);
             large_objects::part_ended(true);

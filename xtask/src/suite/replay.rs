@@ -23,6 +23,7 @@ checks!("replay":
     another_donor_takes_over,
     seen_commits_keep_nobody_waiting,
     a_statement_rolls_a_part_back,
+    a_function_of_an_index_rolls_a_part_back,
 );
 
 /// For whatever is waited for here.
@@ -463,4 +464,23 @@ fn a_statement_rolls_a_part_back(a: &Arena) -> Result<()> {
         a.cluster.node(3)?.start()?;
         super::failover::all_online(a)
     })
+}
+
+/// The same while rows are applied, by members and by a node that returns.
+fn a_function_of_an_index_rolls_a_part_back(a: &Arena) -> Result<()> {
+    let session = super::on_the_side::owner(a, "rp_undone")?;
+    session.run(
+        "CREATE UNLOGGED TABLE seen(id int); CREATE TABLE t(id int PRIMARY KEY);
+         CREATE FUNCTION tries(id int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+           BEGIN INSERT INTO rp_undone.seen VALUES (id); RAISE 'undone'; EXCEPTION WHEN raise_exception THEN END;
+           RETURN id; END $$;
+         CREATE FUNCTION f(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN rp_undone.tries(id); END';
+         CREATE INDEX ON t(f(id))",
+    )?;
+    session.run("SET multimaster.statement_retries = 0; INSERT INTO t VALUES (1), (2)")?;
+    leave(a)?;
+    session.run("INSERT INTO t VALUES (3), (4)")?;
+    a.cluster.node(3)?.start()?;
+    super::failover::all_online(a)?;
+    a.expect("SELECT sum(id) FROM rp_undone.t", "10")
 }

@@ -63,7 +63,8 @@ pub fn run() {
     header.campaigner.store(proc::my_procno(), Ordering::Release);
     let Some(me) = header.me() else { return };
     if header.started.load(Ordering::Acquire) == 0 {
-        begin(me);
+        // It may end while it applies promised rows, and the server then rolls back: see `applier::release`.
+        pipe::with_exit_hook(|| begin(me), crate::transaction::commit_record::unmark_commit_record);
     } else {
         load_health();
     }

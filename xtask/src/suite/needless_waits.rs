@@ -5,10 +5,10 @@ use super::arena::Arena;
 use super::checks;
 use super::on_the_side::owner;
 use super::row_waits::{table, while_waits};
-use super::value_waits::{fails, passes};
+use super::value_waits::{fails, follows, passes};
 use crate::session::Session;
 use crate::wait::until;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use std::time::Duration;
 
 checks!("needless_waits":
@@ -22,6 +22,8 @@ checks!("needless_waits":
     who_waits_to_change_a_key_has_no_weaker_lock,
     keys_that_the_server_hashes_alike,
     a_compressed_value_that_stays_is_no_new_key,
+    a_key_that_is_set_to_what_it_is_stays,
+    a_key_that_is_set_back_is_a_new_one,
 );
 
 /// A session on node 1 that may not wait, and one in a transaction on node 2.
@@ -174,4 +176,58 @@ fn a_compressed_value_that_stays_is_no_new_key(a: &Arena) -> Result<()> {
     )?;
     passes(a, "INSERT INTO nw_visit VALUES (1)", "UPDATE nw_page SET v = 1")?;
     a.expect("SELECT length(url), v FROM nw_page", "3000,1")
+}
+
+/// A row with a unique column, from which another one is generated; and what inserts a child of it.
+fn parent(a: &Arena, name: &str) -> Result<String> {
+    a.run(
+        1,
+        &format!(
+            "CREATE TABLE {name}(id int PRIMARY KEY, mail text UNIQUE, n int,
+                                 low text GENERATED ALWAYS AS (lower(mail)) STORED);
+             CREATE TABLE {name}_child(id serial PRIMARY KEY, parent int REFERENCES {name});
+             INSERT INTO {name} VALUES (1, 'a', 0)"
+        ),
+    )?;
+    Ok(format!("INSERT INTO {name}_child(parent) VALUES (1)"))
+}
+
+/// Both ways in which applications save all columns of that row.
+fn saves(table: &str, mail: &str) -> [String; 2] {
+    let set = format!("SET mail = '{mail}', n = n + 1");
+    [
+        format!("UPDATE {table} {set}"),
+        format!("MERGE INTO {table} USING (SELECT) s ON id = 1 WHEN MATCHED THEN UPDATE {set}"),
+    ]
+}
+
+fn a_key_that_is_set_to_what_it_is_stays(a: &Arena) -> Result<()> {
+    let child = parent(a, "nw_saved")?;
+    for change in
+        ["SELECT", "ALTER TABLE nw_saved DROP CONSTRAINT nw_saved_mail_key, ADD UNIQUE (low)"]
+    {
+        a.run(1, change)?;
+        for save in saves("nw_saved", "a") {
+            passes(a, &child, &save)?;
+        }
+        for save in saves("nw_saved", "b") {
+            follows(a, &child, &save)?;
+            a.run(1, "UPDATE nw_saved SET mail = 'a'")?;
+        }
+    }
+    Ok(())
+}
+
+/// It was no new one by the version that the statement had read before its wait.
+fn a_key_that_is_set_back_is_a_new_one(a: &Arena) -> Result<()> {
+    let child = parent(a, "nw_stale")?;
+    for save in saves("nw_stale", "a") {
+        let (one, two) = sessions(a)?;
+        one.run("BEGIN; UPDATE nw_stale SET mail = 'b'")?;
+        while_waits(a, 2, &two, &save, || Ok(one.run("COMMIT").map(drop)?))??;
+        one.run("BEGIN")?;
+        fails(&one, &child, "55P03")?;
+        two.run("COMMIT")?;
+    }
+    Ok(())
 }

@@ -24,6 +24,7 @@ checks!("replay":
     seen_commits_keep_nobody_waiting,
     a_statement_rolls_a_part_back,
     a_function_of_an_index_rolls_a_part_back,
+    libraries_of_sessions_are_loaded,
 );
 
 /// For whatever is waited for here.
@@ -483,4 +484,24 @@ fn a_function_of_an_index_rolls_a_part_back(a: &Arena) -> Result<()> {
     a.cluster.node(3)?.start()?;
     super::failover::all_online(a)?;
     a.expect("SELECT sum(id) FROM rp_undone.t", "10")
+}
+
+/// A statement may need one, as `SECURITY LABEL` does its provider.
+fn libraries_of_sessions_are_loaded(a: &Arena) -> Result<()> {
+    let (dir, port) =
+        (crate::artefacts::extensions(&a.cluster.dir.join("tree")), a.cluster.node(3)?.port);
+    std::fs::write(dir.join("needy.control"), "default_version = '1'\n")?;
+    std::fs::write(
+        dir.join("needy--1.sql"),
+        format!(
+            "SELECT current_setting('auto_explain.log_format') WHERE current_setting('port') = '{port}'"
+        ),
+    )?;
+    a.run(3, "ALTER SYSTEM SET session_preload_libraries = auto_explain")?;
+    leave(a)?;
+    a.run(1, "CREATE EXTENSION needy")?;
+    a.cluster.node(3)?.start()?;
+    super::failover::all_online(a)?;
+    a.run(3, "ALTER SYSTEM RESET session_preload_libraries")?;
+    a.run(3, "SELECT pg_reload_conf(); DROP EXTENSION needy").map(drop)
 }

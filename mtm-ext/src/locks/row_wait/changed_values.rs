@@ -5,7 +5,8 @@
 
 use super::new_rows::{self, Source};
 use super::{
-    Policy, Purpose, Strength, check_options, compat, hidden, lock_at, moved_rows, with_watched,
+    Got, Policy, Purpose, Strength, callbacks, check_options, compat, hidden, lock_at, moved_rows,
+    sets_no_key, with_reader, with_watched,
 };
 use crate::locks::shared_rows;
 use crate::pg::parse::elements;
@@ -138,6 +139,25 @@ pub(super) unsafe fn expect(
     }
 }
 
+/// Whether a MERGE asks for a row of this table only when it has the new version, which tells how the server locks it.
+///
+/// # Safety
+/// As [`expect`].
+pub(super) unsafe fn merges_by_values(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe {
+        (*state).operation == CmdType::CMD_MERGE
+            && !has_before_triggers(info)
+            && !sets_no_key(state, info)
+            && slots((*state).ps.lefttree, state, info).is_some()
+            // Who asks for a row without a key takes the server's lock, and cannot ask anew.
+            && !with_reader((*state).ps.lefttree, (*info).ri_RelationDesc, |one| one.table.is_keyless)
+    }
+}
+
 /// Asks for what the new version of a row has that the old one has not.
 ///
 /// # Safety
@@ -150,19 +170,34 @@ pub(super) unsafe fn lock(
     // SAFETY: the caller's promise; the old row's slot knows its place. The set goes with the memory of this row.
     unsafe {
         let (old, relation) = (replaced_row(state, info), (*info).ri_RelationDesc);
+        let (plan, place) = ((*state).ps.lefttree, pg_sys::Datum::from(&raw mut (*old).tts_tid));
         let keeps_keys = || are_same(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new]);
+        let lock_as = |strength| {
+            if lock_at(plan, relation, place, || (strength, Purpose::Change), Policy::Wait)
+                == Got::Enough
+            {
+                with_watched(plan, |watched| watched.enough = true);
+            }
+        };
+        let had = merges_by_values(state, info).then(callbacks().rows_locked);
+        if had.is_some() {
+            lock_as(if keeps_keys() { Strength::NoKeyUpdate } else { Strength::Update });
+        }
         if !is_newest(info, old, keeps_keys) {
+            // A MERGE locks the next version by the columns that it sets.
+            if let Some(had) = had.filter(|_| keeps_keys()) {
+                (callbacks().free_rows)(had);
+                lock_as(Strength::Update);
+            }
             return;
         }
         if new_rows::has_condition(state) {
             // So far it was only held.
             super::lock_merged(state, info, old, true);
         }
-        // What foreign keys refer to may have been changed by a trigger, and not by the statement.
-        if has_before_triggers(info) && !keeps_keys() {
-            let place = pg_sys::Datum::from(&raw mut (*old).tts_tid);
-            let how = || (Strength::Update, Purpose::Change);
-            lock_at((*state).ps.lefttree, relation, place, how, Policy::Wait);
+        // What foreign keys refer to may have been changed by a trigger, or be another one's that the statement sets back.
+        if !keeps_keys() {
+            lock_as(Strength::Update);
         }
         new_rows::lock(state, info, new, Source::Replaces(old));
     }
@@ -300,6 +335,8 @@ pub(super) struct Change {
     info: *mut pg_sys::ResultRelInfo,
     old: *mut pg_sys::TupleTableSlot,
     new: *mut pg_sys::TupleTableSlot,
+    /// It is emptied before the next row.
+    memory: pg_sys::MemoryContext,
 }
 
 /// What an UPDATE does to the row at this place, if it sets columns of a unique index.
@@ -337,7 +374,8 @@ pub(super) unsafe fn change_at(
             *(*new).tts_values.add(at) = value.unwrap_or_else(|| pg_sys::Datum::from(0));
         }
         pg_sys::ExecStoreVirtualTuple(new);
-        Some(Change { info, old, new })
+        let memory = (*new_rows::expressions((*state).ps.state)).ecxt_per_tuple_memory;
+        Some(Change { info, old, new, memory })
     }
 }
 
@@ -354,13 +392,17 @@ impl Change {
                 return false;
             }
             let relation = (*self.info).ri_RelationDesc;
-            let keys = pg_sys::RelationGetIndexAttrBitmap(relation, KEY);
-            let is_computed_later = |column: &pg_sys::FormData_pg_attribute| {
-                column.attgenerated != 0 && pg_sys::bms_is_member(member(column.attnum), keys)
-            };
-            let columns = compat::attributes((*self.old).tts_tupleDescriptor);
-            let keeps =
-                !columns.iter().any(is_computed_later) && are_same(keys, [self.old, self.new]);
+            let mut keys = pg_sys::RelationGetIndexAttrBitmap(relation, KEY);
+            // These are computed later, and stay if what they are made from does.
+            for column in compat::attributes((*self.old).tts_tupleDescriptor) {
+                if column.attgenerated != 0 && pg_sys::bms_is_member(member(column.attnum), keys) {
+                    let before = pg_sys::MemoryContextSwitchTo(self.memory);
+                    let expression = pg_sys::build_column_default(relation, column.attnum.into());
+                    pg_sys::MemoryContextSwitchTo(before);
+                    pg_sys::pull_varattnos(expression, 1, &raw mut keys);
+                }
+            }
+            let keeps = are_same(keys, [self.old, self.new]);
             pg_sys::bms_free(keys);
             keeps
         }

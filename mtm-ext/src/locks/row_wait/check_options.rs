@@ -118,6 +118,11 @@ unsafe fn lock(
                 changed_values::lock(state, info, row);
             }
             WCOKind::WCO_RLS_UPDATE_CHECK => new_rows::lock(state, info, row, Source::Moves),
+            WCOKind::WCO_RLS_MERGE_UPDATE_CHECK
+                if changed_values::merges_by_values(state, info) =>
+            {
+                changed_values::expect(state, info);
+            }
             _ => lock_merged(state, info, row, kind == WCOKind::WCO_RLS_MERGE_UPDATE_CHECK),
         }
     }

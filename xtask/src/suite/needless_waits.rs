@@ -24,6 +24,7 @@ checks!("needless_waits":
     a_compressed_value_that_stays_is_no_new_key,
     a_key_that_is_set_to_what_it_is_stays,
     a_key_that_is_set_back_is_a_new_one,
+    values_are_taken_in_the_order_of_indexes,
 );
 
 /// A session on node 1 that may not wait, and one in a transaction on node 2.
@@ -229,5 +230,21 @@ fn a_key_that_is_set_back_is_a_new_one(a: &Arena) -> Result<()> {
         fails(&one, &child, "55P03")?;
         two.run("COMMIT")?;
     }
+    Ok(())
+}
+
+/// Who waits for a value has none of a later index yet, be that the key.
+fn values_are_taken_in_the_order_of_indexes(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE nw_order(name int UNIQUE, id int); ALTER TABLE nw_order ADD PRIMARY KEY (id)",
+    )?;
+    let (one, two) = sessions(a)?;
+    one.run("BEGIN; INSERT INTO nw_order VALUES (1, 1)")?;
+    let second = while_waits(a, 2, &two, "INSERT INTO nw_order VALUES (1, 2)", || {
+        let outcome = one.run("UPDATE nw_order SET id = 2");
+        Ok(one.run("COMMIT").and(outcome).map(drop)?)
+    })?;
+    ensure!(second.as_ref().is_err_and(|error| error.state == "23505"), "{second:?}");
     Ok(())
 }

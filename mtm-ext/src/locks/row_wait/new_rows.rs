@@ -721,7 +721,7 @@ impl Target {
     }
 }
 
-/// The indexes whose values are asked for: on all nodes in the same order, so that two rows do not wait for each other.
+/// The indexes whose values are asked for, in the server's order: who waits for a value has those of earlier ones only.
 ///
 /// # Safety
 /// As [`Target::describe`].
@@ -744,9 +744,7 @@ unsafe fn asked_indexes(
             let about = &**(*info).ri_IndexRelationInfo.add(at);
             Some(Unique { at, hash: IndexHash::new(relation, index, about)? })
         };
-        let mut all: Vec<_> = (0..(*info).ri_NumIndices as usize).filter_map(unique).collect();
-        all.sort_unstable_by_key(|unique| unique.hash.name);
-        all
+        (0..(*info).ri_NumIndices as usize).filter_map(unique).collect()
     }
 }
 

@@ -469,6 +469,13 @@ impl LockManager<'_> {
         }
     }
 
+    /// The process at `at` has not changed the rows that it has locked since it `had` so many. It waits for nothing.
+    /// `answer` sends what others have waited for.
+    pub fn only_hold(&mut self, at: usize, had: u32, answer: impl FnMut(NodeId, LockMessage)) {
+        self.lower(at, had, Purpose::Hold);
+        self.release(at, u32::MAX, answer);
+    }
+
     fn answer_waiting(&mut self, mut answer: impl FnMut(NodeId, LockMessage)) {
         for at in 0..MOST_WAITING {
             let Some(Waiting { request, .. }) = self.shared.waiting[at] else { continue };

@@ -803,3 +803,19 @@ fn many_tables_leave_a_transaction_its_requests() {
         assert!(wish != Wish::TooMany && world.gets(0, 0, wish), "table {table} is not asked for");
     }
 }
+
+#[test]
+fn a_check_passes_a_row_that_was_not_changed_after_all() {
+    let mut world = World::new(1, 2, 1, false);
+    let (alive, now) = (world.alive, Instant(world.now));
+    assert!(world.updates(0, 0, 1).is_some() && world.updates(0, 0, 2).is_some());
+    for at in [0, 1] {
+        let (row, how) = (Row::new(7, 1 + at as u64), (Strength::Share, Purpose::Check));
+        let check = world.manager(1).want(at, row, how, alive, now);
+        assert!(!world.gets(1, at, check));
+    }
+    let mut answered = vec![];
+    world.manager(0).only_hold(0, 1, |_, answer| answered.push(answer));
+    assert!(matches!(answered[..], [LockMessage::Granted { ticket, .. }] if ticket.place == 1));
+    assert_eq!(world.updates(1, 1, 2), None, "it is still locked");
+}

@@ -227,6 +227,11 @@ pub fn release(keeps: u32) {
     answering(|locks, me, answer| locks.release(me, keeps, answer));
 }
 
+/// The rows that this session has locked since it had so many stay as they are: nobody waits who only checks them.
+pub fn only_hold(had: u32) {
+    answering(|locks, me, answer| locks.only_hold(me, had, answer));
+}
+
 /// Sends the answers that `body` gives for this session's place.
 fn answering(body: impl FnOnce(&mut LockManager<'_>, usize, &mut dyn FnMut(NodeId, LockMessage))) {
     let mut answers = Vec::new();

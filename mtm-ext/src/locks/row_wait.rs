@@ -218,19 +218,29 @@ fn with_watched<R>(
     WATCHED.with_borrow_mut(|all| all.iter_mut().rev().find(|w| w.plan == plan).map(body))
 }
 
-/// Frees what the server has not locked of the last row: it was skipped or deleted. One that has only failed the second look
-/// at the condition stays locked. Returns the server's function for the next one.
+/// Frees what the server has not locked of the last row: it was skipped or deleted. One that a trigger or the second look at
+/// the condition has passed by is only locked. Returns the server's function for the next one.
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn advance(plan: *mut pg_sys::PlanState) -> Execute {
-    let known = with_watched(plan, |watched| (watched.next, core::mem::take(&mut watched.offered)));
-    let (next, offered) = known.expect("a plan is watched as long as it is there");
-    // SAFETY: the plan runs, and has read these rows.
-    let is_passed = |row: &&Offered| unsafe {
-        row.progress == progress(plan)
-            && !with_reader(plan, row.relation, |reader| reader.is_mine(row.place, row.strength))
-    };
-    if let Some(first) = offered.iter().find(is_passed) {
-        (callbacks().free_rows)(first.had);
+    let known = with_watched(plan, |watched| {
+        (watched.next, watched.taker, core::mem::take(&mut watched.offered))
+    });
+    let (next, taker, offered) = known.expect("a plan is watched as long as it is there");
+    // SAFETY: the plan runs.
+    for row in offered.iter().filter(|row| row.progress == unsafe { progress(plan) }) {
+        // SAFETY: it has read these rows.
+        match unsafe {
+            with_reader(plan, row.relation, |reader| reader.own_use(row.place, row.strength))
+        } {
+            None => {
+                (callbacks().free_rows)(row.had);
+                break;
+            }
+            Some(Purpose::Hold) if matches!(taker, Taker::Changes(_)) => {
+                (callbacks().only_hold_rows)(row.had)
+            }
+            Some(_) => {}
+        }
     }
     next
 }
@@ -356,12 +366,16 @@ unsafe fn lock_changed(
             }
             _ => Policy::Wait,
         };
-        // Each row of a statement that counts none would have to be looked at.
-        if policy == Policy::Wait && (*state).canSetTag {
+        if policy == Policy::Wait {
             offer(plan, info.ri_RelationDesc, place, Strength::NoKeyUpdate);
         }
         if lock_at(plan, info.ri_RelationDesc, place, strength, policy) == Got::Enough {
             with_watched(plan, |watched| watched.enough = true);
+        }
+        // Each row of a statement that counts none would have to be looked at afterwards.
+        let is_touched = |reader: &Reader| reader.is_touched_by_others(*place.cast_mut_ptr());
+        if !(*state).canSetTag && !with_reader(plan, info.ri_RelationDesc, is_touched) {
+            keep_row(plan);
         }
         if updates {
             changed_values::expect(state, target);

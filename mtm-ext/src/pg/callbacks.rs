@@ -55,6 +55,8 @@ pub struct Callbacks {
     pub takes_values: fn() -> bool,
     /// Frees rows that it has locked since it had so many.
     pub free_rows: fn(u32),
+    /// It keeps these, and has not changed them.
+    pub only_hold_rows: fn(u32),
     /// Whether another node's session waits for a row of this one.
     pub rows_waited_for: fn() -> bool,
     /// A part of the transaction begins that can be rolled back.

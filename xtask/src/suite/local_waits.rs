@@ -1,7 +1,7 @@
 //! A statement that has its row from all other nodes may still wait for one of its own, or pass the row by. Other nodes
 //! then wait for just what its server has locked. Each check passes on one server, too (`--plain`).
 
-use super::arena::Arena;
+use super::arena::{Arena, flat};
 use super::checks;
 use super::row_waits::{table, while_waits};
 use super::value_waits::fails;
@@ -17,6 +17,7 @@ checks!("local_waits":
     a_wrong_upsert_waits_for_nobody,
     what_a_trigger_has_done_instead_stays_locked,
     who_is_waited_for_goes_first,
+    a_row_that_is_deleted_after_a_wait_stays_locked,
 );
 
 fn a_row_that_no_longer_matches_stays_locked(a: &Arena) -> Result<()> {
@@ -44,7 +45,8 @@ fn a_deleted_row_leaves_its_key_free(a: &Arena) -> Result<()> {
     table(a, "lw_gone")?;
     let (lock, delete) =
         ("SELECT FROM lw_gone WHERE id = 1 FOR UPDATE", "DELETE FROM lw_gone WHERE id = 1");
-    for sql in [lock, delete, "UPDATE lw_gone SET v = 1 WHERE id = 1"] {
+    let within = format!("WITH gone AS ({delete} RETURNING id) TABLE gone");
+    for sql in [lock, delete, "UPDATE lw_gone SET v = 1 WHERE id = 1", &within] {
         let (holder, waiter) = (a.on(1)?, a.on(1)?);
         holder.run(&format!("BEGIN; {lock}"))?;
         waiter.run("BEGIN")?;
@@ -115,4 +117,18 @@ fn who_is_waited_for_goes_first(a: &Arena) -> Result<()> {
         })
     })??;
     a.expect("SELECT sum(v) FROM lw_parent", "2")
+}
+
+fn a_row_that_is_deleted_after_a_wait_stays_locked(a: &Arena) -> Result<()> {
+    table(a, "lw_late")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run("BEGIN; UPDATE lw_late SET v = 1 WHERE id = 1")?;
+    let delete = "BEGIN; WITH gone AS (DELETE FROM lw_late WHERE id = 1) SELECT";
+    while_waits(a, 2, &two, delete, || Ok(one.run("COMMIT").map(drop)?))??;
+    fails(&one, "SELECT FROM lw_late WHERE id = 1 FOR KEY SHARE NOWAIT", "55P03")?;
+    fails(
+        &one,
+        "SET lock_timeout = 1; INSERT INTO lw_late VALUES (1) ON CONFLICT DO NOTHING",
+        "55P03",
+    )
 }

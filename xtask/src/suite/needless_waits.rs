@@ -25,6 +25,7 @@ checks!("needless_waits":
     a_key_that_is_set_to_what_it_is_stays,
     a_key_that_is_set_back_is_a_new_one,
     values_are_taken_in_the_order_of_indexes,
+    a_row_that_no_longer_matches_is_only_locked,
 );
 
 /// A session on node 1 that may not wait, and one in a transaction on node 2.
@@ -246,5 +247,23 @@ fn values_are_taken_in_the_order_of_indexes(a: &Arena) -> Result<()> {
         Ok(one.run("COMMIT").and(outcome).map(drop)?)
     })?;
     ensure!(second.as_ref().is_err_and(|error| error.state == "23505"), "{second:?}");
+    Ok(())
+}
+
+/// Who loses a compare-and-set has changed nothing for which an insert would wait.
+fn a_row_that_no_longer_matches_is_only_locked(a: &Arena) -> Result<()> {
+    table(a, "nw_lost")?;
+    for (id, form) in (1..).zip(["{}", "WITH w AS ({}) SELECT"]) {
+        let sql =
+            form.replace("{}", &format!("UPDATE nw_lost SET v = 1 WHERE id = {id} AND v = 0"));
+        let (one, two) = sessions(a)?;
+        one.run(&format!("BEGIN; {sql}"))?;
+        while_waits(a, 2, &two, &sql, || Ok(one.run("COMMIT").map(drop)?))??;
+        one.run(&format!("INSERT INTO nw_lost VALUES ({id}) ON CONFLICT DO NOTHING"))?;
+        fails(&one, &format!("INSERT INTO nw_lost VALUES ({id})"), "23505")?;
+        fails(&one, &format!("SELECT FROM nw_lost WHERE id = {id} FOR SHARE NOWAIT"), "55P03")?;
+        two.run(&format!("UPDATE nw_lost SET v = 2 WHERE id = {id}"))?;
+        fails(&one, &format!("INSERT INTO nw_lost VALUES ({id}) ON CONFLICT DO NOTHING"), "55P03")?;
+    }
     Ok(())
 }

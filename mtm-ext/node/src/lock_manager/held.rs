@@ -166,6 +166,15 @@ impl LockManager<'_> {
         held.tables[strength as usize] |= bit(row.table);
     }
 
+    /// Its locks beyond the first `keeps` are for this purpose at most.
+    pub(super) fn lower(&mut self, at: usize, keeps: u32, purpose: Purpose) {
+        let Held { count, mut newest, .. } = self.places[at].held;
+        for _ in keeps..count {
+            let lock = &mut self.locks[newest as usize];
+            (lock.purpose, newest) = (lock.purpose.min(purpose), lock.older);
+        }
+    }
+
     /// Takes its newest locks back, until it `keeps` so many.
     pub(super) fn give_back(&mut self, at: usize, keeps: u32) {
         let (pool, held) = (&mut self.shared.pool, &mut self.places[at].held);

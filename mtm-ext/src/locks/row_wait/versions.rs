@@ -114,11 +114,23 @@ impl Reader {
     ///
     /// # Safety
     /// As [`Self::name`].
-    unsafe fn latest(&self, mut place: ItemPointerData) -> ItemPointerData {
-        let mut dirty = xact::dirty_snapshot();
+    unsafe fn latest(&self, place: ItemPointerData) -> ItemPointerData {
+        // SAFETY: the caller's promise.
+        unsafe { self.last_seen(place, &mut xact::dirty_snapshot()) }
+    }
+
+    /// The last version that this snapshot sees, from the one at this place on.
+    ///
+    /// # Safety
+    /// As [`Self::name`].
+    unsafe fn last_seen(
+        &self,
+        mut place: ItemPointerData,
+        snapshot: pg_sys::Snapshot,
+    ) -> ItemPointerData {
         // SAFETY: the caller's promise; the scan ends here.
         unsafe {
-            let scan = pg_sys::table_beginscan_tid(self.relation, &raw mut dirty);
+            let scan = pg_sys::table_beginscan_tid(self.relation, snapshot);
             pg_sys::table_tuple_get_latest_tid(scan, &raw mut place);
             pg_sys::table_endscan(scan);
         }
@@ -219,7 +231,7 @@ impl Reader {
     ///
     /// # Safety
     /// As [`Self::name`].
-    unsafe fn is_touched_by_others(&self, place: ItemPointerData) -> bool {
+    pub(super) unsafe fn is_touched_by_others(&self, place: ItemPointerData) -> bool {
         // SAFETY: the caller's promise.
         unsafe {
             let Some(header) = self.header(place) else { return false };
@@ -230,19 +242,25 @@ impl Reader {
         }
     }
 
-    /// Whether this transaction has changed the row, or has the server's lock of it at least so.
+    /// Whether this transaction has changed the row, or else has the server's lock of it at least so.
     ///
     /// # Safety
     /// As [`Self::name`].
-    pub(super) unsafe fn is_mine(&self, place: ItemPointerData, strength: Strength) -> bool {
+    pub(super) unsafe fn own_use(
+        &self,
+        place: ItemPointerData,
+        strength: Strength,
+    ) -> Option<Purpose> {
         // SAFETY: the caller's promise. The server numbers its locks as strengths are, and changes above them.
         unsafe {
             let is_me = |xid| pg_sys::TransactionIdIsCurrentTransactionId(xid);
-            self.header(self.latest(place)).is_some_and(|header| {
-                is_me(header.t_choice.t_heap.t_xmin)
-                    || row_lockers::find(&header, |xid, how| is_me(xid) && how >= strength as u32)
-                        .is_some()
-            })
+            let header = self.header(self.last_seen(place, &raw mut pg_sys::SnapshotAnyData))?;
+            if is_me(header.t_choice.t_heap.t_xmin) {
+                return Some(Purpose::Change);
+            }
+            row_lockers::find(&header, |xid, how| is_me(xid) && how >= strength as u32)?;
+            let is_deleted = u32::from(header.t_infomask) & pg_sys::HEAP_XMAX_LOCK_ONLY == 0;
+            Some(if is_deleted { Purpose::Change } else { Purpose::Hold })
         }
     }
 

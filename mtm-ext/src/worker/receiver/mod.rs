@@ -82,6 +82,8 @@ pub fn run(node: u8) {
     let origin = NodeId::new(node).expect("the monitor starts only known nodes");
     let header = shmem::header();
     bgworker::connect_to_database(header.database.load(Ordering::Relaxed));
+    // It replays schema changes itself.
+    bgworker::load_session_libraries();
     xact::set_applying();
     function_timeout::heed_cancels(false);
     let peer = shmem::peer(origin);

@@ -91,9 +91,18 @@ unsafe extern "C-unwind" fn watch(desc: *mut pg_sys::QueryDesc) {
             writes_past_cluster::locks(statement_hooks::transaction());
         }
         if session::replicates() && session::writes(Protocol::SECOND) && !checks_foreign_key(desc) {
-            visit((*desc).planstate, core::ptr::null_mut());
+            watch_plan((*desc).planstate);
         }
     }
+}
+
+/// The same for a part of one.
+///
+/// # Safety
+/// It is about to run.
+pub(super) unsafe fn watch_plan(plan: *mut pg_sys::PlanState) {
+    // SAFETY: the caller's promise.
+    unsafe { visit(plan, core::ptr::null_mut()) };
 }
 
 /// # Safety

@@ -15,6 +15,7 @@ mod moved_rows;
 mod new_rows;
 mod optimistic;
 mod row_names;
+mod second_look;
 mod spans;
 mod unique_values;
 mod versions;
@@ -63,6 +64,8 @@ struct Watched {
     /// The server's own function for this plan.
     next: Execute,
     taker: Taker,
+    /// Whether parts of it lock rows.
+    locks_within: bool,
     tables: Vec<Reader>,
     /// Tables that get new rows.
     targets: Vec<new_rows::Target>,
@@ -167,11 +170,13 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
             next: core::ptr::null_mut(),
         });
         pg_sys::MemoryContextRegisterResetCallback(context, callback);
+        let locks_within = second_look::has_locking_subquery(plan);
         WATCHED.with_borrow_mut(|all| {
             all.push(Watched {
                 plan,
                 next,
                 taker,
+                locks_within,
                 tables: Vec::new(),
                 targets: Vec::new(),
                 updated: Vec::new(),
@@ -373,10 +378,10 @@ unsafe fn lock_changed(
             with_watched(plan, |watched| watched.enough = true);
         }
         // Each row of a statement that counts none would have to be looked at afterwards.
-        let is_touched = |reader: &Reader| reader.is_touched_by_others(*place.cast_mut_ptr());
-        if !(*state).canSetTag && !with_reader(plan, info.ri_RelationDesc, is_touched) {
+        if !(*state).canSetTag && !may_be_replaced(plan, info.ri_RelationDesc, place) {
             keep_row(plan);
         }
+        watch_second_look(&raw mut (*state).mt_epqstate, plan, info.ri_RelationDesc, place);
         if updates {
             changed_values::expect(state, target);
         }
@@ -471,8 +476,44 @@ unsafe fn lock_marked(
                     "A transaction of another node has locked it."
                 );
             }
+            watch_second_look(&raw mut (*state).lr_epqstate, plan, (*mark).relation, place);
         }
         true
+    }
+}
+
+/// # Safety
+/// As [`row_at`].
+unsafe fn may_be_replaced(
+    plan: *mut pg_sys::PlanState,
+    relation: pg_sys::Relation,
+    place: pg_sys::Datum,
+) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { with_reader(plan, relation, |reader| reader.may_be_replaced(*place.cast_mut_ptr())) }
+}
+
+/// Has the subqueries ask that the server may run again for a newer version of this row.
+///
+/// # Safety
+/// As [`row_at`]; `second` belongs to who takes the plan's rows.
+unsafe fn watch_second_look(
+    second: *mut pg_sys::EPQState,
+    plan: *mut pg_sys::PlanState,
+    relation: pg_sys::Relation,
+    place: pg_sys::Datum,
+) {
+    // SAFETY: the caller's promise; the copy is about to run, if at all.
+    unsafe {
+        if with_watched(plan, |watched| watched.locks_within) == Some(true)
+            && second_look::can_begin(second)
+            && may_be_replaced(plan, relation, place)
+        {
+            let copy = second_look::begin(second);
+            super::for_update::watch_plan(copy);
+            let mut inserts: Vec<*mut pg_sys::ModifyTableState> = Vec::new();
+            visit(copy, (&raw mut inserts).cast());
+        }
     }
 }
 

@@ -17,6 +17,7 @@ checks!("local_waits":
     a_wrong_upsert_waits_for_nobody,
     what_a_trigger_has_done_instead_stays_locked,
     who_is_waited_for_goes_first,
+    a_subquery_that_runs_again_locks_again,
     a_row_that_is_deleted_after_a_wait_stays_locked,
 );
 
@@ -117,6 +118,34 @@ fn who_is_waited_for_goes_first(a: &Arena) -> Result<()> {
         })
     })??;
     a.expect("SELECT sum(v) FROM lw_parent", "2")
+}
+
+/// After a wait the server makes a second plan for the newest version, with the subqueries that depend on it.
+fn a_subquery_that_runs_again_locks_again(a: &Arena) -> Result<()> {
+    table(a, "lw_jobs")?;
+    table(a, "lw_worker")?;
+    let next =
+        "(SELECT id FROM lw_jobs j WHERE j.id > w.v ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)";
+    let takes = [
+        format!("UPDATE lw_worker w SET v = {next} WHERE id = 1 RETURNING v"),
+        format!("SELECT {next} FROM lw_worker w WHERE id = 1 FOR UPDATE"),
+    ];
+    for (take, node) in takes.iter().flat_map(|take| [(take, 1), (take, 2)]) {
+        let (holder, other, two) = (a.on(1)?, a.on(node)?, a.on(2)?);
+        holder.run("UPDATE lw_worker SET v = 0")?;
+        holder.run("BEGIN; SELECT FROM lw_jobs WHERE id = 5 FOR UPDATE")?;
+        other.run("BEGIN; UPDATE lw_worker SET v = 4")?;
+        two.run("BEGIN")?;
+        let got = while_waits(a, 2, &two, take, || Ok(other.run("COMMIT").map(drop)?))??;
+        ensure!(flat(&got) == "6", "{take}: job {}", flat(&got));
+        fails(&holder, "SELECT FROM lw_jobs WHERE id = 6 FOR UPDATE NOWAIT", "55P03")?;
+        two.run("ROLLBACK")?;
+    }
+    // That plan runs all that it may need, so nobody makes it on suspicion.
+    let holder = a.on(2)?;
+    holder.run("BEGIN; SELECT FROM lw_worker FOR KEY SHARE")?;
+    a.run(2, &format!("UPDATE lw_worker w SET v = coalesce({next}, (SELECT id FROM lw_jobs))"))
+        .map(drop)
 }
 
 fn a_row_that_is_deleted_after_a_wait_stays_locked(a: &Arena) -> Result<()> {

@@ -231,7 +231,7 @@ impl Reader {
     ///
     /// # Safety
     /// As [`Self::name`].
-    pub(super) unsafe fn is_touched_by_others(&self, place: ItemPointerData) -> bool {
+    unsafe fn is_touched_by_others(&self, place: ItemPointerData) -> bool {
         // SAFETY: the caller's promise.
         unsafe {
             let Some(header) = self.header(place) else { return false };
@@ -239,6 +239,24 @@ impl Reader {
             // For several holders the server waits in any case.
             flags & (pg_sys::HEAP_XMAX_INVALID | pg_sys::HEAP_XMAX_IS_MULTI) == 0
                 && !pg_sys::TransactionIdIsCurrentTransactionId(by)
+        }
+    }
+
+    /// Whether the server may yet go on with another version than the one at this place.
+    ///
+    /// # Safety
+    /// As [`Self::name`].
+    pub(super) unsafe fn may_be_replaced(&self, place: ItemPointerData) -> bool {
+        // SAFETY: the caller's promise.
+        unsafe {
+            let Some(header) = self.header(place) else { return false };
+            let is_changed = u32::from(header.t_infomask) & pg_sys::HEAP_XMAX_LOCK_ONLY == 0;
+            let counts = |xid, _| {
+                !pg_sys::TransactionIdIsCurrentTransactionId(xid)
+                    && (pg_sys::TransactionIdIsInProgress(xid)
+                        || is_changed && pg_sys::TransactionIdDidCommit(xid))
+            };
+            row_lockers::find(&header, counts).is_some()
         }
     }
 

@@ -27,6 +27,7 @@ checks!("value_waits":
     a_key_that_a_trigger_changes,
     values_leave_places_for_an_upserts_rows,
     values_of_copy,
+    values_of_a_copy_that_has_waited_for_its_table,
     slots_of_a_counter,
     checks_stay_when_an_insert_asks_no_more,
     an_upsert_by_a_sequences_value,
@@ -400,6 +401,17 @@ fn values_of_copy(a: &Arena) -> Result<()> {
         ],
     )?;
     passes(a, &copy("vw_titles(title)", "1001 2000"), &copy("vw_titles(title)", "2001 3000"))
+}
+
+fn values_of_a_copy_that_has_waited_for_its_table(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE vw_late(id int PRIMARY KEY)")?;
+    let (holder, one, two) = (a.on(1)?, a.on(1)?, a.on(2)?);
+    holder.run("BEGIN; TRUNCATE vw_late")?;
+    let copy = "BEGIN; COPY vw_late FROM PROGRAM 'seq 1'";
+    while_waits(a, 1, &one, copy, || Ok(holder.run("COMMIT").map(drop)?))??;
+    let insert = "BEGIN; INSERT INTO vw_late VALUES (1) ON CONFLICT DO NOTHING";
+    while_waits(a, 2, &two, insert, || Ok(one.run("COMMIT").map(drop)?))??;
+    Ok(two.run("COMMIT").map(drop)?)
 }
 
 /// What is made of a random number, or of a sequence's, need not be unique.

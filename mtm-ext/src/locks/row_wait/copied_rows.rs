@@ -10,7 +10,7 @@ use super::new_rows::places;
 use super::{Strength, callbacks, unique_values};
 use crate::locks::shared_rows;
 use crate::pg::callbacks::Policy;
-use crate::pg::parse::{elements, look_up, oids, tag};
+use crate::pg::parse::{elements, oids, tag};
 use crate::pg::{memory, next_hook, sys};
 use crate::transaction::statement_hooks;
 use core::cell::{Cell, RefCell};
@@ -69,7 +69,16 @@ unsafe extern "C-unwind" fn begin(copy: *const pg_sys::CopyStmt) -> bool {
         if !(*copy).is_from || !(callbacks().locks_rows)() {
             return false;
         }
-        with_relation(look_up((*copy).relation), |named| {
+        // The statement's own lock, for which it may have to wait.
+        let (lock, none) = (pg_sys::RowExclusiveLock.cast_signed(), core::ptr::null_mut());
+        let missing_ok = pg_sys::RVROption::RVR_MISSING_OK;
+        let named =
+            pg_sys::RangeVarGetRelidExtended((*copy).relation, lock, missing_ok, None, none);
+        if named != pg_sys::InvalidOid {
+            // Only who may wait passes those who stand in line behind him.
+            pg_sys::LockRelationOid(named, LOCK);
+        }
+        with_relation(named, |named| {
             for table in tables_of(named) {
                 with_relation(table, |table| indexes.extend(watch(&*copy, named, table)));
             }

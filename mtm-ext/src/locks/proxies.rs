@@ -49,12 +49,13 @@ pub fn all() -> Vec<Seen> {
     shmem::row_locks(|locks| locks.proxies().map(seen).collect())
 }
 
-/// Whether one of them has this table or sequence.
-pub fn have(table: pg_sys::Oid) -> bool {
+/// Whether one of them has this table or sequence, or waits for it.
+pub fn want(table: pg_sys::Oid) -> bool {
+    let table = (pg_sys::RelationRelationId, table);
+    // In this order, since it may get the lock in between.
     all().iter().any(|one| {
-        xact::objects_locked_by(one.at, one.pid)
-            .iter()
-            .any(|(had, _)| *had == (pg_sys::RelationRelationId, table))
+        lockwait::awaited_object(one.at) == Some(table)
+            || xact::objects_locked_by(one.at, one.pid).iter().any(|(had, _)| *had == table)
     })
 }
 

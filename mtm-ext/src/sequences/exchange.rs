@@ -162,7 +162,7 @@ pub(crate) fn pass(schema: &[u8], name: &[u8], last: i64, is_bound: bool) {
     let gets_way = || replays() && shmem::node(|state| state.users().iter().next().is_none());
     if let Some(share) = share()
         && !own.cycle
-        && (is_free() || proxies::have(relid) || gets_way())
+        && (is_free() || proxies::want(relid) || gets_way())
     {
         last_value::advance(relid, |at| {
             if is_bound { at.skipping(&own, last) } else { at.passing(&own, share.stride(), last) }

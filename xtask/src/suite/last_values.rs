@@ -23,6 +23,7 @@ checks!("last_values":
     but_sets_back_only_once,
     a_whole_step_follows_what_is_set,
     it_outlasts_other_options,
+    it_grows_while_a_change_waits,
 );
 
 fn session(a: &Arena, node: usize) -> Result<Session> {
@@ -233,4 +234,25 @@ fn it_outlasts_other_options(a: &Arena) -> Result<()> {
     }
     a.run(2, "ALTER SEQUENCE lv_kept_id_seq CACHE 1 RESTART 3")?;
     a.expect(last, "~")
+}
+
+/// On node 3 the change stands in line for the sequence, where the other commit brings its value.
+fn it_grows_while_a_change_waits(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE lv_waited")?;
+    let (one, two, three) = (session(a, 1)?, session(a, 2)?, session(a, 3)?);
+    three.run("BEGIN; SELECT nextval('lv_waited')")?;
+    let last = one.one("BEGIN; SELECT max(nextval('lv_waited')) FROM generate_series(1, 100)")?;
+    let waits =
+        "SELECT count(*) FROM pg_locks WHERE relation = 'lv_waited'::regclass AND NOT granted";
+    let mut grows = String::new();
+    super::row_waits::while_waits(a, 2, &two, "ALTER SEQUENCE lv_waited CACHE 1", || {
+        crate::wait::until("it waits on node 3", std::time::Duration::from_secs(20), || {
+            Ok((a.ask(3, waits)? != "0").then_some(()))
+        })?;
+        one.run("COMMIT")?;
+        grows = three.one(&format!("SELECT nextval('lv_waited') > {last}"))?;
+        Ok(three.run("COMMIT").map(drop)?)
+    })??;
+    ensure!(grows == "t", "a value below {last}");
+    Ok(())
 }

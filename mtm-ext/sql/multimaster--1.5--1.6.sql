@@ -214,6 +214,13 @@ BEGIN
     END IF;
 END $$;
 
+-- These take the places of the server's functions, and ask for the rights to those. Default privileges may have closed them.
+GRANT EXECUTE ON FUNCTION mtm.advisory_lock(bigint, int), mtm.advisory_lock(int, int, int),
+    mtm.try_advisory_lock(bigint, int), mtm.try_advisory_lock(int, int, int), mtm.notify(text, text),
+    mtm.emit_message(boolean, text, text, boolean), mtm.emit_message(boolean, text, bytea, boolean),
+    mtm.setval(regclass, bigint), mtm.setval(regclass, bigint, boolean), mtm.sequence_last_value(regclass),
+    mtm.sequence_data(regclass) TO PUBLIC;
+
 -- Last, when all our functions are there: a call of one could find another role's function or type of its name.
 DO $$
 DECLARE

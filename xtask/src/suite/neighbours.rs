@@ -28,6 +28,7 @@ checks!("neighbours":
     nothing_is_committed_unseen,
     no_comment_is_the_statement,
     no_referee_by_default_privileges,
+    default_privileges_take_no_function_of_the_server,
     a_referee_is_updated,
     no_number_is_chosen_while_one_is_away,
 );
@@ -420,6 +421,23 @@ fn no_referee_by_default_privileges(a: &Arena) -> Result<()> {
         given.concat()
     ))?;
     ensure!(rights == "f", "he has rights");
+    Ok(session.run("ROLLBACK").map(drop)?)
+}
+
+/// Calls of these are directed to ours, whatever becomes of new functions.
+fn default_privileges_take_no_function_of_the_server(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = a.cluster.node(1)?.connect_as("postgres", "mtm_admin")?;
+    let allowed = session.one(
+        "BEGIN; ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC; CREATE EXTENSION multimaster;
+         SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc
+           WHERE pronamespace = 'mtm'::regnamespace AND has_function_privilege('public', oid, 'EXECUTE')",
+    )?;
+    let expected = "advisory_lock advisory_lock emit_message emit_message notify sequence_data sequence_last_value \
+                    setval setval try_advisory_lock try_advisory_lock";
+    ensure!(allowed == expected, "everybody may call: {allowed}");
     Ok(session.run("ROLLBACK").map(drop)?)
 }
 

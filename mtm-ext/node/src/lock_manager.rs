@@ -277,9 +277,10 @@ impl LockManager<'_> {
         &self,
         at: usize,
         table: u64,
+        is_for_loan: bool,
     ) -> (impl Iterator<Item = (Row, Strength)>, Option<Strength>) {
         let wanted = self.request(at).filter(|request| request.row.table == table);
-        let (held, unlisted) = self.locks_in(at, table);
+        let (held, unlisted) = self.locks_in(at, table, is_for_loan);
         let held = held.map(|lock| (lock.row, lock.strength));
         (held.chain(wanted.map(|request| (request.row, request.strength))), unlisted)
     }
@@ -292,7 +293,7 @@ impl LockManager<'_> {
         if self.strongest_in(at, table).max(self.request(at).map(|one| one.strength)) <= known {
             return known;
         }
-        let (used, unlisted) = self.rows_used(at, table);
+        let (used, unlisted) = self.rows_used(at, table, false);
         used.map(|(_, strength)| strength).max().max(unlisted).max(known)
     }
 
@@ -578,8 +579,9 @@ impl LockManager<'_> {
         let excludes = |strength: Strength| strength.excludes(request.strength);
         let mut except = Rows::NONE;
         for at in self.shared.active.iter() {
-            let needs_it = self.places[at].loans.is_needed_against(request);
-            let (used, unlisted) = self.rows_used(at, request.row.table);
+            let held = self.count(at);
+            let needs_it = self.places[at].loans.is_needed_against(request, held);
+            let (used, unlisted) = self.rows_used(at, request.row.table, true);
             if needs_it || unlisted.is_some_and(excludes) {
                 return Rows::ALL;
             }

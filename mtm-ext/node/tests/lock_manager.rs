@@ -819,3 +819,35 @@ fn a_check_passes_a_row_that_was_not_changed_after_all() {
     assert!(matches!(answered[..], [LockMessage::Granted { ticket, .. }] if ticket.place == 1));
     assert_eq!(world.updates(1, 1, 2), None, "it is still locked");
 }
+
+#[test]
+fn one_row_of_a_transaction_that_is_large_elsewhere_is_not_lent() {
+    let mut world = World::new(1, 2, 1, false);
+    assert!(world.updates(1, 0, 5_000).is_some());
+    for key in 1..=2_000 {
+        let wish = world.want(1, 0, Row::new(8, key), Strength::NoKeyUpdate);
+        assert!(world.gets(1, 0, wish));
+    }
+    for key in 1..5_000 {
+        let wish = world.updates(0, 0, key);
+        assert!(matches!(wish, Some(Wish::Has | Wish::Asks(..))), "row {key}: {wish:?}");
+    }
+    assert_eq!(world.updates(0, 0, 5_000), None, "it has taken the other node's row");
+}
+
+#[test]
+fn who_has_skipped_many_rows_still_lends() {
+    let mut world = World::new(1, 2, 1, false);
+    for key in 1..=20 {
+        assert!(world.updates(0, 1, key).is_some());
+        assert_eq!(world.updates(1, 0, key), None);
+        world.manager(1).release(0, u32::MAX, |_, _| {});
+    }
+    assert!(world.updates(1, 0, 5_000).is_some());
+    world.release(0, 1);
+    for key in 1..5_000 {
+        let wish = world.updates(0, 0, key);
+        assert!(matches!(wish, Some(Wish::Has | Wish::Asks(..))), "row {key}: {wish:?}");
+    }
+    assert_eq!(world.updates(0, 0, 5_000), None, "it has taken the other node's row");
+}

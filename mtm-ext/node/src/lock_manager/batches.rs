@@ -17,7 +17,7 @@ const ROWS_PER_REQUEST: u32 = 16;
 const MOST_TABLES: u32 = 16_384;
 /// Of so many tables it has loans at a time.
 const LOANS: usize = 16;
-/// One that has wanted more rows gives no loan up for another transaction.
+/// One that has more rows gives no loan up for another transaction.
 const MANY_ROWS: u32 = 128;
 
 /// A set of a table's rows, as a Bloom filter: it has others beside those that were put in.
@@ -161,9 +161,9 @@ impl Loans {
         }
     }
 
-    /// Whether the transaction is too large to give a loan up for this request.
-    pub(super) fn is_needed_against(&mut self, request: &Request) -> bool {
-        self.rows > MANY_ROWS && self.against(request).is_some()
+    /// Whether a transaction that has `held` rows is too large to give a loan up for this request.
+    pub(super) fn is_needed_against(&mut self, request: &Request, held: u32) -> bool {
+        held > MANY_ROWS && self.against(request).is_some()
     }
 
     /// The table is lent for this request.

@@ -57,10 +57,12 @@ pub(super) struct Held {
     newest: u32,
     /// For each strength, a bit for each table in which it may have some.
     tables: [u64; 4],
+    /// For each of these bits, how many it has.
+    counts: [u32; 64],
 }
 
 impl Held {
-    pub(super) const NONE: Self = Self { count: 0, newest: END, tables: [0; 4] };
+    pub(super) const NONE: Self = Self { count: 0, newest: END, tables: [0; 4], counts: [0; 64] };
 }
 
 /// What is known of the pool.
@@ -84,8 +86,12 @@ const fn bucket(row: Row) -> usize {
     ((row.table ^ row.key).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (64 - BUCKETS.ilog2())) as usize
 }
 
+const fn place_of(table: u64) -> usize {
+    (table % 64) as usize
+}
+
 const fn bit(table: u64) -> u64 {
-    1 << (table % 64)
+    1 << place_of(table)
 }
 
 impl LockManager<'_> {
@@ -99,17 +105,21 @@ impl LockManager<'_> {
         self.list(self.places[at].held.newest, |lock| lock.older)
     }
 
-    /// Those in one table. If it has too many to look at: none, and how strong they may be.
+    /// Those in one table. If it has too many to look at: none, and how strong they may be. Only for a loan is it worth
+    /// passing any number of others.
     pub(super) fn locks_in(
         &self,
         at: usize,
         table: u64,
+        is_for_loan: bool,
     ) -> (impl Iterator<Item = &Lock>, Option<Strength>) {
-        let (held, strongest) = (&self.places[at].held, self.strongest_in(at, table));
-        let is_listed = held.count <= MOST_LOOKED_AT;
-        let count = if is_listed && strongest.is_some() { held.count } else { 0 };
-        let locks = self.locks_of(at).take(count as usize);
-        (locks.filter(move |lock| lock.row.table == table), strongest.filter(|_| !is_listed))
+        let held = &self.places[at].held;
+        let count = held.counts[place_of(table)];
+        let is_listed = if is_for_loan { count } else { held.count } <= MOST_LOOKED_AT;
+        let alike = self.locks_of(at).filter(move |lock| bit(lock.row.table) == bit(table));
+        let locks = alike.take(if is_listed { count as usize } else { 0 });
+        let unlisted = self.strongest_in(at, table).filter(|_| !is_listed && count > 0);
+        (locks.filter(move |lock| lock.row.table == table), unlisted)
     }
 
     /// How strong they are at most.
@@ -163,6 +173,7 @@ impl LockManager<'_> {
             Lock { row, strength, purpose, place: at as u32, older, next };
         pool.shared += u32::from(held.count as usize >= RESERVED);
         held.count += 1;
+        held.counts[place_of(row.table)] += 1;
         held.tables[strength as usize] |= bit(row.table);
     }
 
@@ -190,10 +201,11 @@ impl LockManager<'_> {
             self.locks[number as usize].older = core::mem::replace(&mut pool.free, number);
             held.newest = older;
             held.count -= 1;
+            held.counts[place_of(row.table)] -= 1;
             pool.shared -= u32::from(held.count as usize >= RESERVED);
         }
         if held.count == 0 {
-            *held = Held::NONE;
+            held.tables = [0; 4];
         }
     }
 }

@@ -109,7 +109,7 @@ impl LockManager<'_> {
         let mut open = u64::MAX;
         for at in self.shared.active.iter() {
             let (place, table) = (&self.places[at], request.row.table);
-            let (used, unlisted) = self.rows_used(at, table);
+            let (used, unlisted) = self.rows_used(at, table, false);
             let unknown = unlisted.max(place.loans.strength(table));
             if open == 0 || unknown.is_some_and(|how| how.excludes(STRENGTH)) {
                 return 0;

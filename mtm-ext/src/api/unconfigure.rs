@@ -6,7 +6,7 @@ use super::{require_preload, require_superuser};
 use crate::health::{self, Cause};
 use crate::locks::proxies;
 use crate::pg::spi::Spi;
-use crate::pg::{proc, shmem};
+use crate::pg::{proc, shmem, xact};
 use crate::transaction::prepared;
 use crate::{cluster, config, machine, report, rows, sequences};
 use core::sync::atomic::Ordering;
@@ -26,7 +26,7 @@ const GIVE_UP: &str = "SELECT (SELECT pg_catalog.count(pg_catalog.pg_drop_replic
      AND pg_catalog.starts_with(gid, 'MTM-')";
 
 /// Prepared transactions with locks that keep sequences, or the tables in `$1`, from being changed, or any from being read.
-/// GRANT locks nothing but the row of the catalog.
+/// GRANT locks nothing but the row of the catalog: `$2` has the transactions of its [`WRITERS`].
 const HOLDERS: &str = "SELECT pg_catalog.array_agg(DISTINCT p.gid) \
      FROM pg_catalog.pg_prepared_xacts p \
      WHERE p.database = pg_catalog.current_database() AND p.transaction IN ( \
@@ -35,7 +35,11 @@ const HOLDERS: &str = "SELECT pg_catalog.array_agg(DISTINCT p.gid) \
        JOIN pg_catalog.pg_class c ON c.oid = l.relation \
        WHERE x.pid IS NULL AND (c.relkind = 'S' OR l.mode = 'AccessExclusiveLock' \
          OR c.oid = ANY ($1) AND l.mode NOT IN ('AccessShareLock', 'RowShareLock')) \
-       UNION ALL SELECT xmax FROM pg_catalog.pg_class WHERE relkind = 'S' OR oid = ANY ($1))";
+       UNION ALL SELECT pg_catalog.unnest($2)::text::xid)";
+
+/// Those who have written the rows of these relations in the catalog, and may not have ended.
+const WRITERS: &str = "SELECT pg_catalog.array_agg(DISTINCT xmax::text::oid) FROM pg_catalog.pg_class \
+     WHERE (relkind = 'S' OR oid = ANY ($1)) AND xmax <> '0' AND pg_catalog.age(xmax) >= 0";
 
 /// Ends those that work on the cluster's transactions, and counts them. Idle ones would wait for more.
 const END_WORKERS: &str = "SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(pid)) \
@@ -93,7 +97,14 @@ fn refuse_unknown() {
 }
 
 fn holders() -> Vec<String> {
-    let all = Spi::get_one_with_args::<Vec<String>>(HOLDERS, &[rows::given_identities().into()]);
+    let tables = rows::given_identities();
+    let all = Spi::get_one_with_args::<Vec<pg_sys::Oid>>(WRITERS, &[tables.clone().into()])
+        .and_then(|writers| {
+            let writers =
+                writers.into_iter().flatten().filter_map(|one| xact::running_top(one.to_u32()));
+            let writers: Vec<_> = writers.map(pg_sys::Oid::from).collect();
+            Spi::get_one_with_args::<Vec<String>>(HOLDERS, &[tables.into(), writers.into()])
+        });
     all.unwrap_or_else(|error| pgrx::error!("{error}")).unwrap_or_default()
 }
 

@@ -59,6 +59,16 @@ pub fn nest_level() -> i32 {
     unsafe { pg_sys::GetCurrentTransactionNestLevel() }
 }
 
+/// The transaction of which the one with this number is a part, or that itself, unless it has ended. The number has been
+/// given out.
+pub fn running_top(xid: u32) -> Option<u32> {
+    // SAFETY: the server knows the parents of all that runs or is prepared.
+    unsafe {
+        pg_sys::TransactionIdIsInProgress(xid.into())
+            .then(|| pg_sys::SubTransGetTopmostTransaction(xid.into()).into_inner())
+    }
+}
+
 /// Runs `body` in a subtransaction, which is rolled back if it returns an error. An ERROR it must catch itself.
 ///
 /// # Safety

@@ -5,6 +5,7 @@
 //! of this server has changed: in READ COMMITTED it finds the newest version and checks the condition again.
 //! Rows that are about to be inserted are looked after in [`new_rows`], and new values of others in [`changed_values`].
 
+mod asked_indexes;
 mod changed_values;
 mod check_options;
 pub mod copied_rows;
@@ -74,7 +75,7 @@ struct Watched {
     /// What a MERGE does with the rows.
     actions: Vec<changed_values::Action>,
     /// Where the row comes from that is being inserted.
-    inserting: new_rows::Source,
+    inserting: asked_indexes::Source,
     /// The table whose row is being updated. A new version in another one has moved there.
     changing: *mut pg_sys::ResultRelInfo,
     /// How many new rows had no value to ask for.
@@ -106,7 +107,7 @@ pub(super) unsafe fn watch(desc: *mut pg_sys::QueryDesc) {
             visit((*desc).planstate, (&raw mut inserts).cast());
             with_watched((*(*desc).planstate).lefttree, |watched| watched.query = Some(desc));
             for state in inserts {
-                if new_rows::may_meet_others(state) {
+                if asked_indexes::may_meet_others(state) {
                     watch_plan((*state).ps.lefttree, Taker::Inserts(state));
                 }
             }
@@ -181,7 +182,7 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
                 targets: Vec::new(),
                 updated: Vec::new(),
                 actions: Vec::new(),
-                inserting: new_rows::Source::Insert,
+                inserting: asked_indexes::Source::Insert,
                 changing: core::ptr::null_mut(),
                 unasked: 0,
                 offered: SmallVec::new(),
@@ -307,7 +308,7 @@ unsafe extern "C-unwind" fn lock_rows(
                 true
             }
             Taker::Inserts(state) => {
-                new_rows::expect(state, slot, new_rows::Source::Insert);
+                new_rows::expect(state, slot, asked_indexes::Source::Insert);
                 true
             }
             Taker::Locks(state) => lock_marked(plan, state, slot),

@@ -3,7 +3,8 @@
 //! Nothing of a statement is computed twice for that: the plan of an UPDATE has the new values, and the projections of a
 //! MERGE's actions hand their rows over.
 
-use super::new_rows::{self, Source};
+use super::asked_indexes::Source;
+use super::new_rows;
 use super::{
     Got, Policy, Purpose, Strength, callbacks, check_options, compat, hidden, lock_at, moved_rows,
     sets_no_key, with_reader, with_watched,

@@ -3,7 +3,8 @@
 //! No hook sees these, but the checks of policies do: behind BEFORE triggers and generated columns, and without a copy.
 //! So a table of a running statement gets one more such check, the last one, which every row passes.
 
-use super::new_rows::{self, Source};
+use super::asked_indexes::Source;
+use super::new_rows;
 use super::{changed_values, lock_merged, with_watched};
 use crate::pg::parse::elements;
 use pgrx::pg_sys::{self, NodeTag, WCOKind};

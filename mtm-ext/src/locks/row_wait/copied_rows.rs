@@ -4,9 +4,9 @@
 //! COPY has neither a plan nor checks of policies. But each process has its own list of an index's functions, in which
 //! ours takes the place of the one that inserts. If the server makes that list anew meanwhile, the votes decide.
 
+use super::asked_indexes::places;
 use super::entries::{Entry, excludes_rows};
 use super::hashes::IndexHash;
-use super::new_rows::places;
 use super::{Strength, callbacks, unique_values};
 use crate::locks::shared_rows;
 use crate::pg::callbacks::Policy;

@@ -4,17 +4,18 @@
 //! The plan tells which table gets a row, and [`check_options`] what has become of it when it is stored. Where it
 //! matters which row an ON CONFLICT meets, [`index_conditions`] tell of each of the server's attempts.
 
-use super::entries::{Entry, excludes_rows};
-use super::hashes::{IndexHash, Names};
+use super::asked_indexes::{
+    Source, Unique, asked_indexes, excluding, has_asked_index, is_computed, named, on_conflict,
+};
+use super::entries::Entry;
+use super::hashes::Names;
 use super::{
     Purpose, Row, Strength, callbacks, changed_values, check_options, compat, index_conditions,
-    optimistic, row_at, sets_no_key, unique_values, with_reader, with_watched,
+    optimistic, row_at, sets_no_key, with_reader, with_watched,
 };
 use crate::locks::shared_rows;
 use crate::pg::callbacks::{Got, Policy};
-use crate::pg::parse::oids;
 use crate::transaction::statement_hooks;
-use core::ffi::c_int;
 use pgrx::pg_sys::{self, OnConflictAction, WCOKind};
 
 /// After so many rows with nothing to ask for, no partition is expected to have an index of its own.
@@ -22,36 +23,6 @@ const MOST_UNASKED: u32 = 128;
 /// Two rows with the same values could make way for each other for ever.
 const MOST_TRIES: usize = 4;
 const MOST_COLUMNS: usize = pg_sys::INDEX_MAX_KEYS as usize;
-
-/// Where a new row comes from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
-    /// From the plan of an INSERT.
-    Insert,
-    /// From this list of a MERGE's action.
-    Merge(*mut pg_sys::List),
-    /// From another partition.
-    Moves,
-    /// It takes the place of the row in this slot.
-    Replaces(*mut pg_sys::TupleTableSlot),
-}
-
-impl Source {
-    const fn old(self) -> Option<*mut pg_sys::TupleTableSlot> {
-        match self {
-            Self::Replaces(old) => Some(old),
-            _ => None,
-        }
-    }
-}
-
-/// A unique index, or that of an exclusion constraint.
-#[derive(Debug)]
-struct Unique {
-    /// Its place among the table's open indexes.
-    at: usize,
-    hash: IndexHash,
-}
 
 /// An ON CONFLICT looks for a row, and inserts the new one if it finds none. If that meets one, it begins again.
 #[derive(Clone, Copy, Debug, Default)]
@@ -86,94 +57,6 @@ pub(super) struct Target {
     new: Strength,
     /// How a row is locked that it meets.
     met: Strength,
-}
-
-/// Whether rows of other nodes can have the same value of a unique index as rows of this INSERT. Partitions
-/// may have indexes and triggers that their table has not. An ON CONFLICT expects rows that have even this node's own values.
-///
-/// # Safety
-/// A statement that is about to run.
-pub(super) unsafe fn may_meet_others(state: *mut pg_sys::ModifyTableState) -> bool {
-    // SAFETY: the caller's promise: its table is open.
-    unsafe {
-        let relation = (*(*state).resultRelInfo).ri_RelationDesc;
-        let about = &*(*relation).rd_rel;
-        let is_partitioned = about.relkind as u8 == pg_sys::RELKIND_PARTITIONED_TABLE;
-        is_partitioned
-            || about.relhasindex
-                && shared_rows::is_shared(relation)
-                && (on_conflict(state) != OnConflictAction::ONCONFLICT_NONE
-                    || has_asked_index(state))
-    }
-}
-
-/// Whether the table that an INSERT names has an index for whose values it asks.
-///
-/// # Safety
-/// The statement runs, or is about to.
-unsafe fn has_asked_index(state: *mut pg_sys::ModifyTableState) -> bool {
-    let lock = pg_sys::AccessShareLock as c_int;
-    // SAFETY: the caller's promise: its table is open.
-    unsafe {
-        let relation = (*named(state)).ri_RelationDesc;
-        oids(pg_sys::RelationGetIndexList(relation)).into_iter().any(|index| {
-            let index = pg_sys::index_open(index, lock);
-            let meets =
-                excludes_rows(index) && !gets_own_values(state, Source::Insert, relation, index);
-            pg_sys::index_close(index, lock);
-            meets
-        })
-    }
-}
-
-/// # Safety
-/// The index is open, and of this open table, which gets rows from `state`.
-unsafe fn gets_own_values(
-    state: *mut pg_sys::ModifyTableState,
-    source: Source,
-    relation: pg_sys::Relation,
-    index: pg_sys::Relation,
-) -> bool {
-    // SAFETY: the caller's promise.
-    unsafe {
-        let (plan, form) = ((*state).ps.plan, &*(*index).rd_index);
-        // A trigger may fill a null in.
-        let equal_nulls = form.indnullsnotdistinct
-            || (*relation).trigdesc.as_ref().is_some_and(|all| all.trig_insert_before_row);
-        let is_own = |place| match source {
-            Source::Insert => unique_values::gives((*plan).lefttree, place, equal_nulls),
-            Source::Merge(values) => unique_values::are_merged(plan, values, place, equal_nulls),
-            Source::Moves | Source::Replaces(..) => false,
-        };
-        places(index, relation, (*named(state)).ri_RelationDesc).into_iter().any(is_own)
-    }
-}
-
-/// The columns of an index, by their numbers in the table that a statement names. Expressions and generated columns are
-/// left out: a statement gives no values for them.
-///
-/// # Safety
-/// All are open; the index is of `relation`, which is a partition of the named table, or the same.
-pub(super) unsafe fn places(
-    index: pg_sys::Relation,
-    relation: pg_sys::Relation,
-    named: pg_sys::Relation,
-) -> Vec<i16> {
-    // SAFETY: the caller's promise; 0 stands for an expression, and a column's name is a C string.
-    unsafe {
-        let place = |number: &i16| {
-            let at = usize::try_from(*number).ok()?.checked_sub(1)?;
-            let column = compat::attributes((*relation).rd_att)[at];
-            let number = match relation == named {
-                true => *number,
-                false => pg_sys::get_attnum((*named).rd_id, column.attname.data.as_ptr()),
-            };
-            (number > 0 && column.attgenerated == 0).then_some(number)
-        };
-        let form = &*(*index).rd_index;
-        let columns = form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs()));
-        columns.iter().filter_map(place).collect()
-    }
 }
 
 /// Has a new row asked for when it comes to its table. It has the columns of the one that the statement names.
@@ -308,20 +191,6 @@ unsafe fn note(state: *mut pg_sys::ModifyTableState, got: Option<Got>) {
     }
 }
 
-/// The table that a statement names.
-///
-/// # Safety
-/// The statement runs.
-unsafe fn named(state: *mut pg_sys::ModifyTableState) -> *mut pg_sys::ResultRelInfo {
-    // SAFETY: the caller's promise.
-    unsafe {
-        match (*state).operation {
-            pg_sys::CmdType::CMD_INSERT => (*state).resultRelInfo,
-            _ => (*state).rootResultRelInfo,
-        }
-    }
-}
-
 /// Opens the indexes of a table, unless they are open.
 ///
 /// # Safety
@@ -351,13 +220,6 @@ pub(super) unsafe fn expressions(estate: *mut pg_sys::EState) -> *mut pg_sys::Ex
             context => context,
         }
     }
-}
-
-/// # Safety
-/// The plan of a live state.
-unsafe fn on_conflict(state: *mut pg_sys::ModifyTableState) -> OnConflictAction::Type {
-    // SAFETY: the caller's promise.
-    unsafe { (*(*state).ps.plan.cast::<pg_sys::ModifyTable>()).onConflictAction }
 }
 
 /// Whether its ON CONFLICT may only lock the row that it meets.
@@ -719,54 +581,4 @@ impl Target {
             Some((values, nulls))
         }
     }
-}
-
-/// The indexes whose values are asked for, in the server's order: who waits for a value has those of earlier ones only.
-///
-/// # Safety
-/// As [`Target::describe`].
-unsafe fn asked_indexes(
-    state: *mut pg_sys::ModifyTableState,
-    info: *mut pg_sys::ResultRelInfo,
-    source: Source,
-) -> Vec<Unique> {
-    // SAFETY: the caller's promise: there are so many indexes, each with what is known of it.
-    unsafe {
-        let relation = (*info).ri_RelationDesc;
-        let unique = |at: usize| {
-            let index = *(*info).ri_IndexRelationDescs.add(at);
-            if index.is_null()
-                || !excludes_rows(index)
-                || gets_own_values(state, source, relation, index)
-            {
-                return None;
-            }
-            let about = &**(*info).ri_IndexRelationInfo.add(at);
-            Some(Unique { at, hash: IndexHash::new(relation, index, about)? })
-        };
-        (0..(*info).ri_NumIndices as usize).filter_map(unique).collect()
-    }
-}
-
-/// The places of the open indexes that keep a table's new rows apart, in the server's order.
-///
-/// # Safety
-/// They stay open while it is read.
-unsafe fn excluding(info: *mut pg_sys::ResultRelInfo) -> impl Iterator<Item = usize> {
-    // SAFETY: the caller's promise: there are so many indexes, each with what is known of it.
-    unsafe {
-        (0..(*info).ri_NumIndices as usize).filter(move |at| {
-            let index = *(*info).ri_IndexRelationDescs.add(*at);
-            !index.is_null()
-                && excludes_rows(index)
-                && (**(*info).ri_IndexRelationInfo.add(*at)).ii_ReadyForInserts
-        })
-    }
-}
-
-/// # Safety
-/// Its statement runs.
-unsafe fn is_computed(index: &pg_sys::IndexInfo) -> bool {
-    // SAFETY: the caller's promise.
-    !index.ii_Expressions.is_null() || unsafe { index_conditions::is_partial(index) }
 }

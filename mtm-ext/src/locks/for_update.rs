@@ -23,6 +23,7 @@ static LOCK_ROWS: AtomicPtr<c_void> = AtomicPtr::new(core::ptr::null_mut());
 
 /// Installs the hook. Only in `_PG_init` under `shared_preload_libraries`.
 pub fn init() {
+    row_wait::show_copies_to(watch_plan);
     // SAFETY: _PG_init runs in the single-threaded postmaster; hooks are chained.
     unsafe {
         PREVIOUS = pg_sys::ExecutorStart_hook;
@@ -100,7 +101,7 @@ unsafe extern "C-unwind" fn watch(desc: *mut pg_sys::QueryDesc) {
 ///
 /// # Safety
 /// It is about to run.
-pub(super) unsafe fn watch_plan(plan: *mut pg_sys::PlanState) {
+unsafe fn watch_plan(plan: *mut pg_sys::PlanState) {
     // SAFETY: the caller's promise.
     unsafe { visit(plan, core::ptr::null_mut()) };
 }

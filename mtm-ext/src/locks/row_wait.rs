@@ -22,6 +22,7 @@ mod unique_values;
 mod versions;
 
 pub use hashes::hash_name;
+pub(super) use second_look::show_copies_to;
 
 use super::shared_rows;
 use crate::pg::callbacks::{Got, Policy, callbacks};
@@ -511,7 +512,6 @@ unsafe fn watch_second_look(
             && may_be_replaced(plan, relation, place)
         {
             let copy = second_look::begin(second);
-            super::for_update::watch_plan(copy);
             let mut inserts: Vec<*mut pg_sys::ModifyTableState> = Vec::new();
             visit(copy, (&raw mut inserts).cast());
         }

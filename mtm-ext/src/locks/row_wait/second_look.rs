@@ -5,6 +5,16 @@
 use crate::pg::compat;
 use core::ffi::c_void;
 use pgrx::pg_sys::{self, NodeTag};
+use std::sync::OnceLock;
+
+type Watch = unsafe fn(*mut pg_sys::PlanState);
+
+static WATCH: OnceLock<Watch> = OnceLock::new();
+
+/// This function is called with each copy before it runs, in the place of the hook. When the library is loaded.
+pub(in crate::locks) fn show_copies_to(watch: Watch) {
+    WATCH.get_or_init(|| watch);
+}
 
 /// # Safety
 /// The plan is ready to run.
@@ -52,6 +62,10 @@ pub(super) unsafe fn begin(second: *mut pg_sys::EPQState) -> *mut pg_sys::PlanSt
     // SAFETY: the caller's promise.
     unsafe {
         pg_sys::EvalPlanQualBegin(second);
-        (*second).recheckplanstate
+        let copy = (*second).recheckplanstate;
+        if let Some(watch) = WATCH.get() {
+            watch(copy);
+        }
+        copy
     }
 }

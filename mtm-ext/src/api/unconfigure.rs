@@ -39,7 +39,7 @@ const HOLDERS: &str = "SELECT pg_catalog.array_agg(DISTINCT p.gid) \
 
 /// Those who have written the rows of these relations in the catalog, and may not have ended.
 const WRITERS: &str = "SELECT pg_catalog.array_agg(DISTINCT xmax::text::oid) FROM pg_catalog.pg_class \
-     WHERE (relkind = 'S' OR oid = ANY ($1)) AND xmax <> '0' AND pg_catalog.age(xmax) >= 0";
+     WHERE (relkind = 'S' OR oid = ANY ($1)) AND xmax <> '0'";
 
 /// Ends those that work on the cluster's transactions, and counts them. Idle ones would wait for more.
 const END_WORKERS: &str = "SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(pid)) \

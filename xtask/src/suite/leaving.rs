@@ -87,6 +87,14 @@ fn leaves_with_transactions_in_doubt(a: &Arena) -> Result<()> {
     let session = left.connect_as(DATABASE, "mtm_admin")?.patience(Duration::from_secs(60));
     let refused = session.refused("SELECT mtm.leave()")?;
     ensure!(refused.detail == "l_grants, l_users", "{refused}");
+    // One that is younger than the caller's own transaction counts, too.
+    let other = left.connect_as(DATABASE, "mtm_admin")?;
+    session.run("BEGIN; SELECT txid_current()")?;
+    other.run("BEGIN; GRANT USAGE ON l_down TO PUBLIC; PREPARE TRANSACTION 'l_later'")?;
+    let refused = session.refused("SELECT mtm.unconfigure_node()")?;
+    ensure!(refused.detail == "l_grants, l_later, l_users", "{refused}");
+    session.run("ROLLBACK")?;
+    session.run("ROLLBACK PREPARED 'l_later'")?;
     session.run("ROLLBACK PREPARED 'l_users'")?;
     session.run("COMMIT PREPARED 'l_grants'")?;
     session.run("SELECT mtm.leave()")?;

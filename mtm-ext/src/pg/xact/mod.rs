@@ -59,12 +59,12 @@ pub fn nest_level() -> i32 {
     unsafe { pg_sys::GetCurrentTransactionNestLevel() }
 }
 
-/// The transaction of which the one with this number is a part, or that itself, unless it has ended. The number has been
-/// given out.
+/// The transaction of which the one with this number is a part, or that itself, unless it has ended or not begun.
 pub fn running_top(xid: u32) -> Option<u32> {
-    // SAFETY: the server knows the parents of all that runs or is prepared.
+    // SAFETY: it is asked only for numbers that it has given out, and knows the parents of all that runs or is prepared.
     unsafe {
-        pg_sys::TransactionIdIsInProgress(xid.into())
+        let has_begun = pg_sys::TransactionIdPrecedes(xid.into(), pg_sys::ReadNextTransactionId());
+        (has_begun && pg_sys::TransactionIdIsInProgress(xid.into()))
             .then(|| pg_sys::SubTransGetTopmostTransaction(xid.into()).into_inner())
     }
 }

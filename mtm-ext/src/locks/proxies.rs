@@ -49,12 +49,13 @@ pub fn all() -> Vec<Seen> {
     shmem::row_locks(|locks| locks.proxies().map(seen).collect())
 }
 
-/// Whether one of them has this table or sequence, or waits for it.
-pub fn want(table: pg_sys::Oid) -> bool {
-    let table = (pg_sys::RelationRelationId, table);
+/// Whether one of them has this table or sequence, or waits for it while nobody keeps its writers out.
+pub fn want(relid: pg_sys::Oid) -> bool {
+    let table = (pg_sys::RelationRelationId, relid);
+    let is_open = || !lockwait::has_users(relid, pg_sys::RowExclusiveLock.cast_signed());
     // In this order, since it may get the lock in between.
     all().iter().any(|one| {
-        lockwait::awaited_object(one.at) == Some(table)
+        lockwait::awaited_object(one.at) == Some(table) && is_open()
             || xact::objects_locked_by(one.at, one.pid).iter().any(|(had, _)| *had == table)
     })
 }

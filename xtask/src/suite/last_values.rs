@@ -4,9 +4,14 @@
 use super::arena::Arena;
 use super::checks;
 use super::on_the_side::owner;
+use super::row_waits::while_waits;
 use super::value_waits::fails;
+use crate::cluster::Kind;
+use crate::server::DATABASE;
 use crate::session::Session;
+use crate::wait::until;
 use anyhow::{Context, Result, ensure};
+use std::time::Duration;
 
 checks!("last_values":
     all_nodes_show_the_last_one,
@@ -24,6 +29,7 @@ checks!("last_values":
     a_whole_step_follows_what_is_set,
     it_outlasts_other_options,
     it_grows_while_a_change_waits,
+    a_commit_passes_whom_a_change_waits_for,
 );
 
 fn session(a: &Arena, node: usize) -> Result<Session> {
@@ -242,17 +248,40 @@ fn it_grows_while_a_change_waits(a: &Arena) -> Result<()> {
     let (one, two, three) = (session(a, 1)?, session(a, 2)?, session(a, 3)?);
     three.run("BEGIN; SELECT nextval('lv_waited')")?;
     let last = one.one("BEGIN; SELECT max(nextval('lv_waited')) FROM generate_series(1, 100)")?;
-    let waits =
-        "SELECT count(*) FROM pg_locks WHERE relation = 'lv_waited'::regclass AND NOT granted";
     let mut grows = String::new();
-    super::row_waits::while_waits(a, 2, &two, "ALTER SEQUENCE lv_waited CACHE 1", || {
-        crate::wait::until("it waits on node 3", std::time::Duration::from_secs(20), || {
-            Ok((a.ask(3, waits)? != "0").then_some(()))
-        })?;
+    while_waits(a, 2, &two, "ALTER SEQUENCE lv_waited CACHE 1", || {
+        is_awaited(a, 3, "lv_waited")?;
         one.run("COMMIT")?;
         grows = three.one(&format!("SELECT nextval('lv_waited') > {last}"))?;
         Ok(three.run("COMMIT").map(drop)?)
     })??;
     ensure!(grows == "t", "a value below {last}");
     Ok(())
+}
+
+/// Who has the sequence on node 3 may end only after the commit, as one that a user has prepared does in a replay.
+fn a_commit_passes_whom_a_change_waits_for(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE SEQUENCE lv_held")?;
+    let (one, two) = (session(a, 1)?, session(a, 2)?);
+    let holder = a.cluster.node(3)?.connect_as(DATABASE, "mtm_admin")?;
+    one.run("BEGIN; SELECT nextval('lv_held')")?;
+    holder.run("BEGIN; ALTER SEQUENCE lv_held CACHE 1")?;
+    while_waits(a, 2, &two, "ALTER SEQUENCE lv_held CACHE 1", || {
+        let committed = is_awaited(a, 3, "lv_held").and_then(|()| Ok(one.run("COMMIT")?));
+        holder.run("SELECT 'it was not ended'; ROLLBACK")?;
+        committed.map(drop)
+    })??;
+    Ok(())
+}
+
+fn is_awaited(a: &Arena, node: usize, sequence: &str) -> Result<()> {
+    let waits = format!(
+        "SELECT count(*) FROM pg_locks WHERE relation = '{sequence}'::regclass AND NOT granted"
+    );
+    until(&format!("somebody waits for {sequence} on node {node}"), Duration::from_secs(20), || {
+        Ok((a.ask(node, &waits)? != "0").then_some(()))
+    })
 }

@@ -6,7 +6,7 @@ use super::checks;
 use super::on_the_side::owner;
 use super::row_waits::{table, while_waits};
 use super::value_waits::{fails, follows, passes};
-use crate::session::Session;
+use crate::session::{Session, SqlError};
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
@@ -25,6 +25,7 @@ checks!("needless_waits":
     a_key_that_is_set_to_what_it_is_stays,
     a_key_that_is_set_back_is_a_new_one,
     values_are_taken_in_the_order_of_indexes,
+    an_upsert_that_waits_has_no_later_value,
     a_row_that_no_longer_matches_is_only_locked,
 );
 
@@ -264,6 +265,29 @@ fn a_row_that_no_longer_matches_is_only_locked(a: &Arena) -> Result<()> {
         fails(&one, &format!("SELECT FROM nw_lost WHERE id = {id} FOR SHARE NOWAIT"), "55P03")?;
         two.run(&format!("UPDATE nw_lost SET v = 2 WHERE id = {id}"))?;
         fails(&one, &format!("INSERT INTO nw_lost VALUES ({id}) ON CONFLICT DO NOTHING"), "55P03")?;
+    }
+    Ok(())
+}
+
+/// While it waits for the key it has not the value that it is about, and the other way round.
+fn an_upsert_that_waits_has_no_later_value(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE nw_upsert(id int PRIMARY KEY, mail text UNIQUE)")?;
+    for action in ["NOTHING", "UPDATE SET mail = excluded.mail"] {
+        for row in ["(1, 'b')", "(2, 'a')"] {
+            a.run(1, "DELETE FROM nw_upsert")?;
+            let (one, two) = sessions(a)?;
+            one.run("BEGIN; INSERT INTO nw_upsert VALUES (1, 'a')")?;
+            let upsert =
+                format!("INSERT INTO nw_upsert VALUES {row} ON CONFLICT (mail) DO {action}");
+            let second = while_waits(a, 2, &two, &upsert, || {
+                let outcome = one.run("INSERT INTO nw_upsert VALUES (2, 'b')");
+                Ok(one.run("COMMIT").and(outcome).map(drop)?)
+            })?;
+            // It may look again behind the key, and meet the newer row.
+            let is_duplicate = |error: &SqlError| row == "(1, 'b')" && error.state == "23505";
+            ensure!(second.as_ref().err().is_none_or(is_duplicate), "{upsert}: {second:?}");
+            two.run("ROLLBACK")?;
+        }
     }
     Ok(())
 }

@@ -351,7 +351,7 @@ impl Target {
     ) -> Got {
         // SAFETY: the caller's promise.
         unsafe {
-            match self.lock_arbiters(state, new, had) {
+            match self.lock_arbiters(state, new, had, Policy::Wait) {
                 Got::Enough => Got::Enough,
                 _ => self.lock_values(&self.others, state, new, Policy::Uncontested),
             }
@@ -391,7 +391,7 @@ impl Target {
                     // It has no use for what it has got, which others may want.
                     (callbacks().free_rows)(had);
                 }
-                let mut got = match row {
+                let got = match row {
                     Some(row) => {
                         let purpose = match action {
                             OnConflictAction::ONCONFLICT_NOTHING => Purpose::Check,
@@ -400,11 +400,9 @@ impl Target {
                         };
                         (callbacks().lock_row)(row, (self.met, purpose), Policy::Wait)
                     }
-                    None => self.lock_arbiters(state, new, had),
+                    None if met.is_some() => self.lock_arbiters(state, new, had, Policy::Wait),
+                    None => self.lock_next(state, new, had),
                 };
-                if met.is_none() && got == Got::Row {
-                    got = self.lock_values(&self.others, state, new, Policy::Uncontested);
-                }
                 match (got, met) {
                     // Whoever was waited for may have inserted, deleted or changed it.
                     (Got::Asked, _) => {}
@@ -421,6 +419,36 @@ impl Target {
                     }
                 }
             }
+        }
+    }
+
+    /// Asks for the values of a row that meets none, in the order of their indexes, until that has taken a round trip.
+    ///
+    /// # Safety
+    /// As [`Self::ask`].
+    unsafe fn lock_next(
+        &self,
+        state: *mut pg_sys::ModifyTableState,
+        new: *mut pg_sys::TupleTableSlot,
+        had: u32,
+    ) -> Got {
+        // SAFETY: the caller's promise.
+        let lock = |some, policy| unsafe { self.lock_values(some, state, new, policy) };
+        let last = self.arbiters.last().map_or(0, |one| one.at);
+        let (earlier, later) =
+            self.others.split_at(self.others.partition_point(|one| one.at < last));
+        let policy = if earlier.is_empty() { Policy::Wait } else { Policy::Ask };
+        match lock(earlier, Policy::Uncontested) {
+            // SAFETY: the caller's promise.
+            Got::Row => match unsafe { self.lock_arbiters(state, new, had, policy) } {
+                Got::Row => lock(later, Policy::Uncontested),
+                got => got,
+            },
+            Got::Needless => {
+                lock(later, Policy::Unasked);
+                Got::Needless
+            }
+            got => got,
         }
     }
 
@@ -451,7 +479,8 @@ impl Target {
     }
 
     /// Asks for the values that ON CONFLICT is about, and keeps none of them while it waits for another one: the server has
-    /// inserted nothing until it finds all of them free. The transaction `had` so many locks before.
+    /// inserted nothing until it finds all of them free. The transaction `had` so many locks before; the `policy` for the
+    /// first value is to wait only if it has no more.
     ///
     /// # Safety
     /// As [`Self::ask`].
@@ -460,21 +489,20 @@ impl Target {
         state: *mut pg_sys::ModifyTableState,
         new: *mut pg_sys::TupleTableSlot,
         had: u32,
+        mut policy: Policy,
     ) -> Got {
         // SAFETY: the caller's promise.
         let lock = |some, policy| unsafe { self.lock_values(some, state, new, policy) };
         let (mut all, mut first, count) = (Got::Row, 0, self.arbiters.len());
         'tries: for _ in 0..MOST_TRIES {
             for at in (first..count).chain(0..first) {
-                match lock(
-                    &self.arbiters[at..=at],
-                    if at == first { Policy::Wait } else { Policy::Ask },
-                ) {
+                match lock(&self.arbiters[at..=at], if at == first { policy } else { Policy::Ask })
+                {
                     Got::Row => {}
                     Got::Enough => return Got::Enough,
                     Got::Busy => {
                         (callbacks().free_rows)(had);
-                        (all, first) = (Got::Asked, at);
+                        (all, first, policy) = (Got::Asked, at, Policy::Wait);
                         continue 'tries;
                     }
                     asked => all = asked,

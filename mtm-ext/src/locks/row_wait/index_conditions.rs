@@ -67,7 +67,7 @@ pub(super) unsafe fn add(
 /// Its statement runs.
 pub(super) unsafe fn is_partial(index: &pg_sys::IndexInfo) -> bool {
     // SAFETY: the caller's promise.
-    unsafe { ours(index) }.map_or(!index.ii_Predicate.is_null(), |one| !one.own.is_null())
+    unsafe { ours(index) }.map_or_else(|| !index.ii_Predicate.is_null(), |one| !one.own.is_null())
 }
 
 /// # Safety

@@ -5,8 +5,8 @@
 //! the lock back takes the message along. A transaction that writes nothing else is never announced,
 //! and nobody hears of its locks.
 
-use crate::locks::row_wait;
 use crate::locks::shared_rows::{is_shared, strength};
+use crate::locks::{row_wait, second_look};
 use crate::pg::{compat, next_hook, session, xact};
 use crate::transaction::{group_record, lock_record, statement_hooks, writes_past_cluster};
 use core::ffi::{CStr, c_int, c_void};
@@ -23,7 +23,6 @@ static LOCK_ROWS: AtomicPtr<c_void> = AtomicPtr::new(core::ptr::null_mut());
 
 /// Installs the hook. Only in `_PG_init` under `shared_preload_libraries`.
 pub fn init() {
-    row_wait::show_copies_to(watch_plan);
     // SAFETY: _PG_init runs in the single-threaded postmaster; hooks are chained.
     unsafe {
         PREVIOUS = pg_sys::ExecutorStart_hook;
@@ -91,19 +90,30 @@ unsafe extern "C-unwind" fn watch(desc: *mut pg_sys::QueryDesc) {
         if writes_past_cluster::is_past() && locks_shared_rows((*desc).estate) {
             writes_past_cluster::locks(statement_hooks::transaction());
         }
-        if session::replicates() && session::writes(Protocol::SECOND) && !checks_foreign_key(desc) {
-            watch_plan((*desc).planstate);
+        if notes_locks() && !checks_foreign_key(desc) {
+            visit((*desc).planstate, core::ptr::null_mut());
         }
+        second_look::watch_copies((*desc).planstate, watch_copy);
     }
 }
 
-/// The same for a part of one.
+fn notes_locks() -> bool {
+    session::replicates() && session::writes(Protocol::SECOND)
+}
+
+/// The copy for a [`second_look`] notes its locks and asks for them, as the query does.
 ///
 /// # Safety
 /// It is about to run.
-unsafe fn watch_plan(plan: *mut pg_sys::PlanState) {
+unsafe fn watch_copy(copy: *mut pg_sys::PlanState) {
     // SAFETY: the caller's promise.
-    unsafe { visit(plan, core::ptr::null_mut()) };
+    unsafe {
+        if notes_locks() {
+            visit(copy, core::ptr::null_mut());
+        }
+        row_wait::watch_copy(copy);
+        second_look::watch_copies(copy, watch_copy);
+    }
 }
 
 /// # Safety

@@ -5,4 +5,5 @@ pub mod advisory;
 pub mod for_update;
 pub mod proxies;
 pub mod row_wait;
+mod second_look;
 mod shared_rows;

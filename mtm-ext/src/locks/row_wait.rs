@@ -16,13 +16,11 @@ mod moved_rows;
 mod new_rows;
 mod optimistic;
 mod row_names;
-mod second_look;
 mod spans;
 mod unique_values;
 mod versions;
 
 pub use hashes::hash_name;
-pub(super) use second_look::show_copies_to;
 
 use super::shared_rows;
 use crate::pg::callbacks::{Got, Policy, callbacks};
@@ -66,8 +64,6 @@ struct Watched {
     /// The server's own function for this plan.
     next: Execute,
     taker: Taker,
-    /// Whether parts of it lock rows.
-    locks_within: bool,
     tables: Vec<Reader>,
     /// Tables that get new rows.
     targets: Vec<new_rows::Target>,
@@ -113,6 +109,18 @@ pub(super) unsafe fn watch(desc: *mut pg_sys::QueryDesc) {
                 }
             }
         }
+    }
+}
+
+/// The same for the copy of a plan, with which the server looks at a row's newer version. That inserts nothing.
+///
+/// # Safety
+/// It is ready.
+pub(super) unsafe fn watch_copy(copy: *mut pg_sys::PlanState) {
+    if (callbacks().locks_rows)() {
+        let mut inserts: Vec<*mut pg_sys::ModifyTableState> = Vec::new();
+        // SAFETY: the caller's promise.
+        unsafe { visit(copy, (&raw mut inserts).cast()) };
     }
 }
 
@@ -172,13 +180,11 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
             next: core::ptr::null_mut(),
         });
         pg_sys::MemoryContextRegisterResetCallback(context, callback);
-        let locks_within = second_look::has_locking_subquery(plan);
         WATCHED.with_borrow_mut(|all| {
             all.push(Watched {
                 plan,
                 next,
                 taker,
-                locks_within,
                 tables: Vec::new(),
                 targets: Vec::new(),
                 updated: Vec::new(),
@@ -383,7 +389,6 @@ unsafe fn lock_changed(
         if !(*state).canSetTag && !may_be_replaced(plan, info.ri_RelationDesc, place) {
             keep_row(plan);
         }
-        watch_second_look(&raw mut (*state).mt_epqstate, plan, info.ri_RelationDesc, place);
         if updates {
             changed_values::expect(state, target);
         }
@@ -478,7 +483,6 @@ unsafe fn lock_marked(
                     "A transaction of another node has locked it."
                 );
             }
-            watch_second_look(&raw mut (*state).lr_epqstate, plan, (*mark).relation, place);
         }
         true
     }
@@ -493,29 +497,6 @@ unsafe fn may_be_replaced(
 ) -> bool {
     // SAFETY: the caller's promise.
     unsafe { with_reader(plan, relation, |reader| reader.may_be_replaced(*place.cast_mut_ptr())) }
-}
-
-/// Has the subqueries ask that the server may run again for a newer version of this row.
-///
-/// # Safety
-/// As [`row_at`]; `second` belongs to who takes the plan's rows.
-unsafe fn watch_second_look(
-    second: *mut pg_sys::EPQState,
-    plan: *mut pg_sys::PlanState,
-    relation: pg_sys::Relation,
-    place: pg_sys::Datum,
-) {
-    // SAFETY: the caller's promise; the copy is about to run, if at all.
-    unsafe {
-        if with_watched(plan, |watched| watched.locks_within) == Some(true)
-            && second_look::can_begin(second)
-            && may_be_replaced(plan, relation, place)
-        {
-            let copy = second_look::begin(second);
-            let mut inserts: Vec<*mut pg_sys::ModifyTableState> = Vec::new();
-            visit(copy, (&raw mut inserts).cast());
-        }
-    }
 }
 
 /// Locks the row at this place.

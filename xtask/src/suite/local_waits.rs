@@ -129,6 +129,15 @@ fn a_subquery_that_runs_again_locks_again(a: &Arena) -> Result<()> {
     let takes = [
         format!("UPDATE lw_worker w SET v = {next} WHERE id = 1 RETURNING v"),
         format!("SELECT {next} FROM lw_worker w WHERE id = 1 FOR UPDATE"),
+        // The first look has no use for the other subquery.
+        format!(
+            "UPDATE lw_worker w SET v = coalesce({next}, (SELECT max(id) FROM lw_jobs)) WHERE id = 1 RETURNING v"
+        ),
+        format!(
+            "MERGE INTO lw_worker w USING (VALUES (1)) s(id) ON w.id = s.id AND {next} > 0
+               WHEN MATCHED THEN UPDATE SET v = {next};
+             SELECT v FROM lw_worker WHERE id = 1"
+        ),
     ];
     for (take, node) in takes.iter().flat_map(|take| [(take, 1), (take, 2)]) {
         let (holder, other, two) = (a.on(1)?, a.on(node)?, a.on(2)?);
@@ -141,6 +150,15 @@ fn a_subquery_that_runs_again_locks_again(a: &Arena) -> Result<()> {
         fails(&holder, "SELECT FROM lw_jobs WHERE id = 6 FOR UPDATE NOWAIT", "55P03")?;
         two.run("ROLLBACK")?;
     }
+    // One copy serves all rows.
+    let (holder, other, two) = (a.on(1)?, a.on(1)?, a.on(2)?);
+    holder.run("UPDATE lw_worker SET v = 0")?;
+    holder.run("BEGIN; SELECT FROM lw_jobs WHERE id IN (5, 7) FOR UPDATE")?;
+    other.run("BEGIN; UPDATE lw_worker SET v = 2 + 2 * id WHERE id <= 2")?;
+    let take = format!("UPDATE lw_worker w SET v = {next} WHERE id <= 2");
+    while_waits(a, 2, &two, &take, || Ok(other.run("COMMIT").map(drop)?))??;
+    holder.run("ROLLBACK")?;
+    a.expect("SELECT v FROM lw_worker WHERE id <= 2 ORDER BY id", "6;8")?;
     // That plan runs all that it may need, so nobody makes it on suspicion.
     let holder = a.on(2)?;
     holder.run("BEGIN; SELECT FROM lw_worker FOR KEY SHARE")?;

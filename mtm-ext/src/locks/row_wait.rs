@@ -367,8 +367,8 @@ unsafe fn lock_changed(
         let strength = || match updates && sets_no_key(state, target)
             || change.is_some_and(|change| change.keeps_keys())
         {
-            true => (Strength::NoKeyUpdate, Purpose::Change),
-            false => (Strength::Update, Purpose::Change),
+            true => Strength::NoKeyUpdate,
+            false => Strength::Update,
         };
         let query = with_watched(plan, |watched| watched.query.take()).flatten();
         let policy = match query {
@@ -382,9 +382,7 @@ unsafe fn lock_changed(
         if policy == Policy::Wait {
             offer(plan, info.ri_RelationDesc, place, Strength::NoKeyUpdate);
         }
-        if lock_at(plan, info.ri_RelationDesc, place, strength, policy) == Got::Enough {
-            with_watched(plan, |watched| watched.enough = true);
-        }
+        lock_to_change(plan, info.ri_RelationDesc, place, strength, policy);
         // Each row of a statement that counts none would have to be looked at afterwards.
         if !(*state).canSetTag && !may_be_replaced(plan, info.ri_RelationDesc, place) {
             keep_row(plan);
@@ -412,12 +410,10 @@ unsafe fn lock_merged(
     unsafe {
         let (plan, place) = ((*state).ps.lefttree, pg_sys::Datum::from(&raw mut (*row).tts_tid));
         let strength = || match updates && sets_no_key(state, info) {
-            true => (Strength::NoKeyUpdate, Purpose::Change),
-            false => (Strength::Update, Purpose::Change),
+            true => Strength::NoKeyUpdate,
+            false => Strength::Update,
         };
-        if lock_at(plan, (*info).ri_RelationDesc, place, strength, Policy::Wait) == Got::Enough {
-            with_watched(plan, |watched| watched.enough = true);
-        }
+        lock_to_change(plan, (*info).ri_RelationDesc, place, strength, Policy::Wait);
         if updates {
             changed_values::expect(state, info);
         }
@@ -497,6 +493,24 @@ unsafe fn may_be_replaced(
 ) -> bool {
     // SAFETY: the caller's promise.
     unsafe { with_reader(plan, relation, |reader| reader.may_be_replaced(*place.cast_mut_ptr())) }
+}
+
+/// Locks the row at this place for a change. When the statement has asked enough, it is its last one.
+///
+/// # Safety
+/// As [`row_at`].
+unsafe fn lock_to_change(
+    plan: *mut pg_sys::PlanState,
+    relation: pg_sys::Relation,
+    place: pg_sys::Datum,
+    strength: impl FnOnce() -> Strength,
+    policy: Policy,
+) {
+    // SAFETY: the caller's promise.
+    let got = unsafe { lock_at(plan, relation, place, || (strength(), Purpose::Change), policy) };
+    if got == Got::Enough {
+        with_watched(plan, |watched| watched.enough = true);
+    }
 }
 
 /// Locks the row at this place.

@@ -6,12 +6,13 @@
 use super::asked_indexes::Source;
 use super::new_rows;
 use super::{
-    Got, Policy, Purpose, Strength, callbacks, check_options, compat, hidden, lock_at, moved_rows,
+    Policy, Strength, callbacks, check_options, compat, hidden, lock_to_change, moved_rows,
     sets_no_key, with_reader, with_watched,
 };
 use crate::locks::shared_rows;
 use crate::pg::parse::elements;
 use crate::pg::xact;
+use core::cell::LazyCell;
 use core::ffi::c_int;
 use pgrx::pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY as KEY;
 use pgrx::pg_sys::{self, CmdType, WCOKind};
@@ -34,8 +35,8 @@ pub(super) struct Action {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Updated {
     info: *mut pg_sys::ResultRelInfo,
-    /// For the old row and the new one; `None` if no unique index is concerned.
-    slots: Option<[*mut pg_sys::TupleTableSlot; 2]>,
+    /// For each of them in turn; `None` if no unique index is concerned.
+    change: Option<Change>,
 }
 
 /// Whether a statement sets columns of one of the table's unique indexes or exclusion constraints.
@@ -134,7 +135,7 @@ pub(super) unsafe fn expect(
         let plan = (*state).ps.lefttree;
         with_watched(plan, |watched| watched.changing = info);
         moved_rows::watch(state, info, lock_moved);
-        if has_before_triggers(info) || slots(plan, state, info).is_some() {
+        if has_before_triggers(info) || change_of(plan, state, info).is_some() {
             check_options::add(state, info, WCOKind::WCO_RLS_UPDATE_CHECK);
         }
     }
@@ -153,7 +154,7 @@ pub(super) unsafe fn merges_by_values(
         (*state).operation == CmdType::CMD_MERGE
             && !has_before_triggers(info)
             && !sets_no_key(state, info)
-            && slots((*state).ps.lefttree, state, info).is_some()
+            && change_of((*state).ps.lefttree, state, info).is_some()
             // Who asks for a row without a key takes the server's lock, and cannot ask anew.
             && !with_reader((*state).ps.lefttree, (*info).ri_RelationDesc, |one| one.table.is_keyless)
     }
@@ -172,21 +173,17 @@ pub(super) unsafe fn lock(
     unsafe {
         let (old, relation) = (replaced_row(state, info), (*info).ri_RelationDesc);
         let (plan, place) = ((*state).ps.lefttree, pg_sys::Datum::from(&raw mut (*old).tts_tid));
-        let keeps_keys = || are_same(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new]);
-        let lock_as = |strength| {
-            if lock_at(plan, relation, place, || (strength, Purpose::Change), Policy::Wait)
-                == Got::Enough
-            {
-                with_watched(plan, |watched| watched.enough = true);
-            }
-        };
+        let keeps_keys = LazyCell::new(|| {
+            are_same(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new])
+        });
+        let lock_as = |strength| lock_to_change(plan, relation, place, || strength, Policy::Wait);
         let had = merges_by_values(state, info).then(callbacks().rows_locked);
         if had.is_some() {
-            lock_as(if keeps_keys() { Strength::NoKeyUpdate } else { Strength::Update });
+            lock_as(if *keeps_keys { Strength::NoKeyUpdate } else { Strength::Update });
         }
-        if !is_newest(info, old, keeps_keys) {
+        if !is_newest(info, old, || *keeps_keys) {
             // A MERGE locks the next version by the columns that it sets.
-            if let Some(had) = had.filter(|_| keeps_keys()) {
+            if let Some(had) = had.filter(|_| *keeps_keys) {
                 (callbacks().free_rows)(had);
                 lock_as(Strength::Update);
             }
@@ -197,7 +194,7 @@ pub(super) unsafe fn lock(
             super::lock_merged(state, info, old, true);
         }
         // What foreign keys refer to may have been changed by a trigger, or be another one's that the statement sets back.
-        if !keeps_keys() {
+        if !*keeps_keys {
             lock_as(Strength::Update);
         }
         new_rows::lock(state, info, new, Source::Replaces(old));
@@ -296,15 +293,15 @@ unsafe fn is_newest(
     }
 }
 
-/// Slots for the old and the new row of a table, if its updates may need values.
+/// Room for the changes of a table's rows, if these may need values.
 ///
 /// # Safety
 /// As [`sets_unique`]; the plan is the one below `state`.
-unsafe fn slots(
+unsafe fn change_of(
     plan: *mut pg_sys::PlanState,
     state: *mut pg_sys::ModifyTableState,
     info: *mut pg_sys::ResultRelInfo,
-) -> Option<[*mut pg_sys::TupleTableSlot; 2]> {
+) -> Option<Change> {
     if with_watched(plan, |watched| watched.enough_values) != Some(false) {
         return None;
     }
@@ -312,22 +309,42 @@ unsafe fn slots(
         watched.updated.iter().rfind(|updated| updated.info == info).copied()
     });
     if let Some(known) = known.flatten() {
-        return known.slots;
+        return known.change;
     }
     // SAFETY: the caller's promise; the slots are released with the others of the query.
-    let slots = unsafe {
+    let change = unsafe {
         let (estate, relation) = ((*state).ps.state, (*info).ri_RelationDesc);
         let before = pg_sys::MemoryContextSwitchTo((*estate).es_query_cxt);
-        let slots = sets_unique(state, info).then(|| {
+        let change = sets_unique(state, info).then(|| {
             let old = pg_sys::table_slot_create(relation, &raw mut (*estate).es_tupleTable);
             let ops = &raw const pg_sys::TTSOpsVirtual;
-            [old, pg_sys::ExecInitExtraTupleSlot(estate, (*relation).rd_att, ops)]
+            let new = pg_sys::ExecInitExtraTupleSlot(estate, (*relation).rd_att, ops);
+            Change { info, old, new, keys: key_sources(relation) }
         });
         pg_sys::MemoryContextSwitchTo(before);
-        slots
+        change
     };
-    with_watched(plan, |watched| watched.updated.push(Updated { info, slots }));
-    slots
+    with_watched(plan, |watched| watched.updated.push(Updated { info, change }));
+    change
+}
+
+/// The columns that foreign keys can refer to, and what the generated ones among them are made from: those are computed
+/// later, and stay if these do.
+///
+/// # Safety
+/// The table is open.
+unsafe fn key_sources(relation: pg_sys::Relation) -> *const pg_sys::Bitmapset {
+    // SAFETY: the caller's promise. Its expressions call the table 1.
+    unsafe {
+        let mut keys = pg_sys::RelationGetIndexAttrBitmap(relation, KEY);
+        for column in compat::attributes((*relation).rd_att) {
+            if column.attgenerated != 0 && pg_sys::bms_is_member(member(column.attnum), keys) {
+                let expression = pg_sys::build_column_default(relation, column.attnum.into());
+                pg_sys::pull_varattnos(expression, 1, &raw mut keys);
+            }
+        }
+        keys
+    }
 }
 
 /// A row that an UPDATE is about to change, and what becomes of it.
@@ -336,8 +353,8 @@ pub(super) struct Change {
     info: *mut pg_sys::ResultRelInfo,
     old: *mut pg_sys::TupleTableSlot,
     new: *mut pg_sys::TupleTableSlot,
-    /// It is emptied before the next row.
-    memory: pg_sys::MemoryContext,
+    /// See [`key_sources`].
+    keys: *const pg_sys::Bitmapset,
 }
 
 /// What an UPDATE does to the row at this place, if it sets columns of a unique index.
@@ -354,7 +371,7 @@ pub(super) unsafe fn change_at(
     // SAFETY: the caller's promise. The table is one of the state's array, there is a list of columns for each
     // of these, and its rows begin with their values.
     unsafe {
-        let [old, new] = slots(plan, state, info)?;
+        let change @ Change { old, new, .. } = change_of(plan, state, info)?;
         let relation = (*info).ri_RelationDesc;
         let read = (*(*relation).rd_tableam).tuple_fetch_row_version?;
         let mut place = *place.cast_mut_ptr::<pg_sys::ItemPointerData>();
@@ -375,8 +392,7 @@ pub(super) unsafe fn change_at(
             *(*new).tts_values.add(at) = value.unwrap_or_else(|| pg_sys::Datum::from(0));
         }
         pg_sys::ExecStoreVirtualTuple(new);
-        let memory = (*new_rows::expressions((*state).ps.state)).ecxt_per_tuple_memory;
-        Some(Change { info, old, new, memory })
+        Some(change)
     }
 }
 
@@ -388,25 +404,7 @@ impl Change {
     /// It has just been made.
     pub(super) unsafe fn keeps_keys(self) -> bool {
         // SAFETY: the caller's promise: both slots have all columns of the open table.
-        unsafe {
-            if has_before_triggers(self.info) {
-                return false;
-            }
-            let relation = (*self.info).ri_RelationDesc;
-            let mut keys = pg_sys::RelationGetIndexAttrBitmap(relation, KEY);
-            // These are computed later, and stay if what they are made from does.
-            for column in compat::attributes((*self.old).tts_tupleDescriptor) {
-                if column.attgenerated != 0 && pg_sys::bms_is_member(member(column.attnum), keys) {
-                    let before = pg_sys::MemoryContextSwitchTo(self.memory);
-                    let expression = pg_sys::build_column_default(relation, column.attnum.into());
-                    pg_sys::MemoryContextSwitchTo(before);
-                    pg_sys::pull_varattnos(expression, 1, &raw mut keys);
-                }
-            }
-            let keeps = are_same(keys, [self.old, self.new]);
-            pg_sys::bms_free(keys);
-            keeps
-        }
+        unsafe { !has_before_triggers(self.info) && are_same(self.keys, [self.old, self.new]) }
     }
 
     /// Empties the slots, so that they keep no page.

@@ -212,7 +212,7 @@ pub(super) unsafe fn open_indexes(
 ///
 /// # Safety
 /// The state is that of a query that runs.
-pub(super) unsafe fn expressions(estate: *mut pg_sys::EState) -> *mut pg_sys::ExprContext {
+unsafe fn expressions(estate: *mut pg_sys::EState) -> *mut pg_sys::ExprContext {
     // SAFETY: the caller's promise.
     unsafe {
         match (*estate).es_per_tuple_exprcontext {

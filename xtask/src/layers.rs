@@ -174,14 +174,14 @@ fn run_all(options: &Options, logs: Logs) -> Tally {
             // Whoever misses one afterwards says so.
             let _ = crate::packages::ensure_for_tests();
             yield_to_others();
-            let mut sum = run_timed(Layer::Loom, options, &quiet);
+            let mut sum = Tally::default();
+            for layer in [Layer::Loom, Layer::Sim, Layer::Tla] {
+                sum.add(run_timed(layer, options, &quiet));
+            }
             // Made by the time their checks are due; these count them.
             let _ = crate::install::prepare();
             let _ = built.recv();
             let _ = newest_package(options, &quiet);
-            for layer in [Layer::Sim, Layer::Tla] {
-                sum.add(run_timed(layer, options, &quiet));
-            }
             sum
         });
         sum.add(run_timed(Layer::Unit, options, &logs));

@@ -16,7 +16,9 @@ use crate::wait::{step, until};
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
+use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 const STATE_FILE: &str = "cluster.json";
@@ -578,14 +580,20 @@ impl Cluster {
     /// # Errors
     /// The first error.
     pub fn each(&self, work: impl Fn(&Server) -> Result<()> + Sync) -> Result<()> {
+        self.map(work).map(drop)
+    }
+
+    /// The same with a result of each, in the order of the nodes.
+    ///
+    /// # Errors
+    /// The first error.
+    pub fn map<T: Send>(&self, work: impl Fn(&Server) -> Result<T> + Sync) -> Result<Vec<T>> {
         let work = &work;
         std::thread::scope(|scope| {
             let threads: Vec<_> =
                 self.nodes.iter().map(|server| scope.spawn(move || work(server))).collect();
-            threads.into_iter().try_for_each(|thread| match thread.join() {
-                Ok(result) => result,
-                Err(panic) => std::panic::resume_unwind(panic),
-            })
+            let results = threads.into_iter().map(ScopedJoinHandle::join);
+            results.map(|result| result.unwrap_or_else(|panic| resume_unwind(panic))).collect()
         })
     }
 }

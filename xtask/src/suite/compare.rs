@@ -14,15 +14,12 @@ use std::time::Duration;
 /// With the first difference.
 pub fn everything(arena: &Arena) -> Result<()> {
     nothing_prepared(arena)?;
-    let nodes = &arena.cluster.nodes;
-    let (first, others) = nodes.split_first().context("a cluster has nodes")?;
-    let sums = checksums(first)?;
-    let definitions = definitions(first)?;
-    for other in others {
-        compare_sums(&sums, &checksums(other)?)
-            .with_context(|| format!("node 1 and node {}", other.id))?;
-        compare_definitions(&definitions, &self::definitions(other)?)
-            .with_context(|| format!("node 1 and node {}", other.id))?;
+    let states = arena.cluster.map(|server| Ok((checksums(server)?, definitions(server)?)))?;
+    let ((sums, definitions), others) = states.split_first().context("a cluster has nodes")?;
+    for (other, node) in others.iter().zip(&arena.cluster.nodes[1..]) {
+        compare_sums(sums, &other.0)
+            .and_then(|()| compare_definitions(definitions, &other.1))
+            .with_context(|| format!("node 1 and node {}", node.id))?;
     }
     Ok(())
 }

@@ -104,13 +104,14 @@ const STATE: &str = r"
     ) all_lines(line)";
 
 pub(super) fn reset(a: &Arena) -> Result<()> {
-    a.run(1, RESET)?;
+    let session = a.on(1)?;
+    session.run(RESET)?;
     for role in ["sr_one", "sr_two", "sr_three"] {
-        if a.ask(1, &format!("SELECT count(*) FROM pg_roles WHERE rolname = '{role}'"))? != "0" {
-            a.run(1, &format!("DROP OWNED BY {role} CASCADE; DROP ROLE {role}"))?;
+        if session.one(&format!("SELECT count(*) FROM pg_roles WHERE rolname = '{role}'"))? != "0" {
+            session.run(&format!("DROP OWNED BY {role} CASCADE; DROP ROLE {role}"))?;
         }
     }
-    a.run(1, "CREATE ROLE sr_one; CREATE ROLE sr_two").map(drop)
+    Ok(session.run("CREATE ROLE sr_one; CREATE ROLE sr_two").map(drop)?)
 }
 
 /// For races that the open transaction must lose: the other one waits for nothing but the nodes' answers.

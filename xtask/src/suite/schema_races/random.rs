@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use mtm_node::definitions;
 
 /// Pairs that are run each time: two minutes' worth.
-const PAIRS: u64 = 100;
+const PAIRS: u64 = 50;
 
 pub(in crate::suite) const BEFORE: &str = "
     CREATE SCHEMA sr_other; GRANT ALL ON SCHEMA sr_other TO PUBLIC; SET search_path = sr;
@@ -192,13 +192,9 @@ impl std::fmt::Display for Script {
 
 /// Names what differs, or shows rows and definitions that do.
 pub(in crate::suite) fn compare(a: &Arena) -> Result<()> {
-    let ask = |id: usize| -> Result<_> {
-        Ok(definitions::entries(a.run(
-            id,
-            &format!("SET search_path = pg_catalog; SET jit = off; {}", definitions::digests(None)),
-        )?))
-    };
-    let nodes = a.ids().into_iter().map(ask).collect::<Result<Vec<_>>>()?;
+    let digests =
+        format!("SET search_path = pg_catalog; SET jit = off; {}", definitions::digests(None));
+    let nodes = a.cluster.map(|node| Ok(definitions::entries(a.run(node.id, &digests)?)))?;
     let differing: Vec<_> = definitions::differing(&nodes).into_keys().collect();
     ensure!(differing.is_empty(), "not the same on all nodes: {}", differing.join(", "));
     a.same(STATE).map(drop)

@@ -218,8 +218,17 @@ END $$;
 GRANT EXECUTE ON FUNCTION mtm.advisory_lock(bigint, int), mtm.advisory_lock(int, int, int),
     mtm.try_advisory_lock(bigint, int), mtm.try_advisory_lock(int, int, int), mtm.notify(text, text),
     mtm.emit_message(boolean, text, text, boolean), mtm.emit_message(boolean, text, bytea, boolean),
-    mtm.setval(regclass, bigint), mtm.setval(regclass, bigint, boolean), mtm.sequence_last_value(regclass),
-    mtm.sequence_data(regclass) TO PUBLIC;
+    mtm.sequence_last_value(regclass), mtm.sequence_data(regclass) TO PUBLIC;
+-- These are older. Unless default privileges explain that they are closed, somebody has meant it.
+DO $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_proc JOIN pg_default_acl ON defaclrole = proowner
+        WHERE pg_proc.oid = 'mtm.setval(regclass, bigint)'::regprocedure AND defaclobjtype = 'f' AND defaclnamespace = 0
+            AND NOT EXISTS (SELECT FROM aclexplode(defaclacl) WHERE grantee = 0))
+    THEN
+        GRANT EXECUTE ON FUNCTION mtm.setval(regclass, bigint), mtm.setval(regclass, bigint, boolean) TO PUBLIC;
+    END IF;
+END $$;
 
 -- Last, when all our functions are there: a call of one could find another role's function or type of its name.
 DO $$

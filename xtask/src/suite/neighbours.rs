@@ -29,6 +29,7 @@ checks!("neighbours":
     no_comment_is_the_statement,
     no_referee_by_default_privileges,
     default_privileges_take_no_function_of_the_server,
+    an_update_keeps_setval_closed,
     a_referee_is_updated,
     no_number_is_chosen_while_one_is_away,
 );
@@ -438,6 +439,20 @@ fn default_privileges_take_no_function_of_the_server(a: &Arena) -> Result<()> {
     let expected = "advisory_lock advisory_lock emit_message emit_message notify sequence_data sequence_last_value \
                     setval setval try_advisory_lock try_advisory_lock";
     ensure!(allowed == expected, "everybody may call: {allowed}");
+    Ok(session.run("ROLLBACK").map(drop)?)
+}
+
+fn an_update_keeps_setval_closed(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let session = a.cluster.node(1)?.connect_as("postgres", "mtm_admin")?;
+    let is_open = session.one(
+        "BEGIN; CREATE EXTENSION multimaster VERSION '1.5';
+         REVOKE EXECUTE ON FUNCTION mtm.setval(regclass, bigint) FROM PUBLIC; ALTER EXTENSION multimaster UPDATE;
+         SELECT has_function_privilege('public', 'mtm.setval(regclass, bigint)', 'EXECUTE')",
+    )?;
+    ensure!(is_open == "f", "everybody may call it again");
     Ok(session.run("ROLLBACK").map(drop)?)
 }
 

@@ -43,12 +43,6 @@ pub(crate) fn has_session() -> bool {
     SESSION.get() || crate::pg::placeholders::are_many()
 }
 
-/// After a try that has failed: the next one would find the statements that it has prepared, and fail for that.
-pub(crate) fn forget_statements() {
-    // SAFETY: as DEALLOCATE ALL; none of them is running, and this process names none itself.
-    unsafe { pg_sys::DropAllPreparedStatements() }
-}
-
 /// From now on [`has_session`] holds.
 pub(super) fn note_session() {
     SESSION.set(true);

@@ -304,7 +304,7 @@ pub(super) fn called(function: Oid) {
     }
     if Caller::current().is_some() {
         refuse_validator(function);
-        refuse_lasting_connection(function);
+        super::dblink::check_call(function);
     }
     if function.to_u32() >= pg_sys::FirstNormalObjectId
         && xact::is_applying()
@@ -358,27 +358,6 @@ fn refuse_validator(function: Oid) {
             "cannot call the validator of a language for another node",
             "This process serves other roles, too.",
             "",
-        );
-    }
-}
-
-/// A connection of dblink would be there for the next role, with the rights of whoever has opened it. After a statement's
-/// functions the process ends.
-fn refuse_lasting_connection(function: Oid) {
-    let connects = || {
-        let is_it = |source: pg_sys::Datum| {
-            // SAFETY: that column is a text; the result is a copy.
-            unsafe { bytes(pg_sys::text_to_cstring(source.cast_mut_ptr())) == b"dblink_connect" }
-        };
-        let source = |_| pg_sys::Anum_pg_proc_prosrc as i16;
-        describe::read(pg_sys::ProcedureRelationId, function, source, is_it) == Some(true)
-    };
-    if !applying::running() && kind(function) == Kind::Server && connects() {
-        report::error(
-            PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
-            "cannot keep a connection of dblink open for another node",
-            "This process serves other roles, too.",
-            "Give the connection string to dblink() or dblink_exec() itself.",
         );
     }
 }

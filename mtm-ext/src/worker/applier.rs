@@ -331,6 +331,7 @@ pub fn trying_otherwise<R>(mut body: impl FnMut() -> R) -> Result<R, Caught> {
                 rows::needy_tables::try_again();
                 commit_record::unmark_commit_record();
                 prepared::abort();
+                ddl::clear_failed_try();
             }
             _ => return outcome,
         }

@@ -25,6 +25,7 @@ checks!("replay":
     a_statement_rolls_a_part_back,
     a_function_of_an_index_rolls_a_part_back,
     libraries_of_sessions_are_loaded,
+    a_failed_try_leaves_no_names,
 );
 
 /// For whatever is waited for here.
@@ -484,6 +485,40 @@ fn a_function_of_an_index_rolls_a_part_back(a: &Arena) -> Result<()> {
     a.cluster.node(3)?.start()?;
     super::failover::all_online(a)?;
     a.expect("SELECT sum(id) FROM rp_undone.t", "10")
+}
+
+/// Prepared statements and connections of dblink outlast a rollback.
+fn a_failed_try_leaves_no_names(a: &Arena) -> Result<()> {
+    let node = a.cluster.node(3)?;
+    let (port, mended) = (node.port, node.data.join("rp_mended"));
+    a.run(
+        1,
+        &format!(
+            "CREATE EXTENSION dblink;
+             CREATE FUNCTION rp_connects() RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+               EXECUTE 'PREPARE rp_statement AS SELECT 1';
+               PERFORM public.dblink_connect('rp_link', '{} application_name=mtm_admin');
+               IF current_setting('port') = '{port}' AND pg_stat_file('rp_mended', true) IS NULL THEN
+                 RAISE 'not mended yet';
+               END IF;
+               PERFORM public.dblink_disconnect('rp_link');
+             END $$",
+            a.cluster.node(1)?.conninfo()
+        ),
+    )?;
+    leave(a)?;
+    let session = a.on(1)?;
+    session.run("SET multimaster.remote_functions = 'public.rp_connects'")?;
+    session.run("SELECT rp_connects()")?;
+    let from = std::fs::metadata(&node.log)?.len();
+    node.start()?;
+    let failed = until("the replay has failed", WITHIN, || {
+        Ok((said_since(node, from, "not mended yet")? > 0).then_some(()))
+    });
+    std::fs::write(mended, "")?;
+    failed?;
+    super::failover::all_online(a)?;
+    a.run(1, "DROP FUNCTION rp_connects; DROP EXTENSION dblink").map(drop)
 }
 
 /// A statement may need one, as `SECURITY LABEL` does its provider.

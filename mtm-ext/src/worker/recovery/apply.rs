@@ -62,7 +62,7 @@ impl Replay {
         commit_record::unmark_commit_record();
         result.map_err(|caught| {
             prepared::abort();
-            ddl::forget_statements();
+            ddl::clear_failed_try();
             if let Some(holder) = self.in_the_way.take() {
                 free_name(holder);
             }

@@ -15,6 +15,7 @@ use std::time::Duration;
 checks!("prepared_locks":
     a_key_share_outlasts_an_update,
     a_key_share_passes_a_version_that_comes_first,
+    a_child_without_a_parent_locks_none,
     readers_do_not_wait_for_a_prepare,
     a_new_node_is_refused_before_sequences_are_locked,
     a_returning_node_takes_them,
@@ -51,6 +52,15 @@ fn a_key_share_passes_a_version_that_comes_first(a: &Arena) -> Result<()> {
         a.run(id, "VACUUM (INDEX_CLEANUP ON) pl_first")?;
     }
     share_beside_update(a, "pl_first")
+}
+
+fn a_child_without_a_parent_locks_none(a: &Arena) -> Result<()> {
+    table(a, "pl_unused")?;
+    a.run(1, "CREATE TABLE pl_orphan(id int PRIMARY KEY, parent int REFERENCES pl_unused)")?;
+    a.run(1, "BEGIN; INSERT INTO pl_orphan VALUES (1, NULL); PREPARE TRANSACTION 'pl_n'")?;
+    let altered = a.run(2, "SET lock_timeout = '5s'; ALTER TABLE pl_unused ADD more int");
+    a.run(1, "COMMIT PREPARED 'pl_n'")?;
+    altered.map(drop)
 }
 
 /// Who did would see its rows if it were committed meanwhile, without what was committed before.

@@ -5,6 +5,7 @@
 //! or lets the deletion wait. So one of the two transactions sees what the other did.
 
 use crate::pg::rights;
+use crate::rows::find::ScanMemory;
 use std::ffi::{CStr, CString};
 use std::panic::AssertUnwindSafe;
 
@@ -239,34 +240,39 @@ pub(super) unsafe fn check_parents(
     let key = &constraint.key;
     // SAFETY: the caller's promise.
     unsafe {
-        let parents = Parents::open(key, &key.parent_child, &constraint.child_types, rows.len());
+        let parents = || Parents::open(key, &key.parent_child, &constraint.child_types, rows.len());
         hold_all(rel, key, parents, plans, rows, violated);
     }
 }
 
+/// Opens the parents only for a row that has one: the origin keeps no lock of their table otherwise.
+///
 /// # Safety
 /// As [`check_parents`].
 unsafe fn hold_all(
     rel: pg_sys::Relation,
     key: &ForeignKeyRow,
-    mut parents: Parents,
+    open: impl Fn() -> Parents,
     plans: &mut Plans,
     rows: &[pg_sys::ItemPointerData],
     mut violated: impl FnMut(&ForeignKeyRow, *mut pg_sys::TupleTableSlot),
 ) {
     // SAFETY: the caller's promise.
     unsafe {
-        let mut reader = Reader::open(rel);
+        let memory = ScanMemory::current();
+        let (mut reader, mut parents) = (Reader::open(rel), None);
         for row in rows {
             let itself = &raw mut pg_sys::SnapshotSelfData;
             // A null frees from the constraint; MATCH FULL has seen to it that all are null.
             let Some(values) = reader.read(*row, itself, &key.child_columns) else { continue };
-            if !parents.hold(&values, plans) {
+            if !parents.get_or_insert_with(|| memory.within(&open)).hold(&values, plans) {
                 violated(key, reader.slot);
             }
         }
         reader.close();
-        parents.close();
+        if let Some(parents) = parents {
+            parents.close();
+        }
     }
 }
 
@@ -363,7 +369,7 @@ pub(super) unsafe fn check_whole(constraint: &Constraint, plans: &mut Plans) {
             };
             if !is_one || !as_conflict(key, || function_rights::call(child, joint)) {
                 let (rows, types) = (all_rows(child), &constraint.child_types);
-                let parents = Parents::open_unasked(key, &key.parent_child, types, rows.len());
+                let parents = || Parents::open_unasked(key, &key.parent_child, types, rows.len());
                 hold_all(child, key, parents, plans, &rows, |key, row| orphan(key, row));
             }
         }

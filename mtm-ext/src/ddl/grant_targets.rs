@@ -2,7 +2,9 @@
 //! reports nothing of that.
 
 use super::local_objects::is_here_only;
+use super::nameless::CONSTRAINTS;
 use super::{owned_objects, sets, temporary_dependencies};
+use crate::pg::compat;
 use crate::pg::parse::{self, c_text, elements, strings, tag};
 use pgrx::pg_sys::{self, NodeTag, ObjectType, Oid};
 
@@ -29,9 +31,12 @@ pub(super) unsafe fn objects(stmt: *const pg_sys::Node) -> Vec<(Oid, Oid)> {
             }
             // Where a node has no such tablespace, it may do nothing but what the server calls internal.
             NodeTag::T_AlterTableStmt => {
-                let table = parse::look_up((*stmt.cast::<pg_sys::AlterTableStmt>()).relation);
-                let exists = table != pg_sys::InvalidOid;
-                exists.then_some((pg_sys::RelationRelationId, table)).into_iter().collect()
+                let alter = &*stmt.cast::<pg_sys::AlterTableStmt>();
+                let table = parse::look_up(alter.relation);
+                let mut objects = vec![(pg_sys::RelationRelationId, table)];
+                objects.extend(validated(table, alter).map(|one| (CONSTRAINTS, one)));
+                objects.retain(|(_, oid)| *oid != pg_sys::InvalidOid);
+                objects
             }
             NodeTag::T_CommentStmt => {
                 let comment = stmt.cast::<pg_sys::CommentStmt>();
@@ -53,6 +58,21 @@ pub(super) unsafe fn objects(stmt: *const pg_sys::Node) -> Vec<(Oid, Oid)> {
             }
             _ => Vec::new(),
         }
+    }
+}
+
+/// The constraints that a statement validates. The server reports only those that were not valid, and Rails has its
+/// fixtures checked by saying so in the catalog, which is one node's.
+///
+/// # Safety
+/// A tree of the parser, inside a transaction.
+unsafe fn validated(table: Oid, alter: &pg_sys::AlterTableStmt) -> impl Iterator<Item = Oid> {
+    // SAFETY: the caller's promise: such a command has a name. Look-ups in the catalog.
+    unsafe {
+        elements::<pg_sys::AlterTableCmd>(alter.cmds)
+            .into_iter()
+            .filter(|command| (**command).subtype == pg_sys::AlterTableType::AT_ValidateConstraint)
+            .map(move |command| compat::get_relation_constraint_oid(table, (*command).name, true))
     }
 }
 

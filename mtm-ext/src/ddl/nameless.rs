@@ -13,7 +13,7 @@ use mtm_logrep::names::{Kind, Named};
 use pgrx::pg_sys::{self, Datum, Oid, SysCacheIdentifier as Cache};
 use std::collections::BTreeSet;
 
-const CONSTRAINTS: Oid = Oid::from_u32(2606);
+pub(super) const CONSTRAINTS: Oid = Oid::from_u32(2606);
 
 /// Catalogs of what can have a name of the server's choice.
 pub(super) const CATALOGS: [Oid; 4] =

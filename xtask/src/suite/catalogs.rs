@@ -4,10 +4,11 @@
 use super::arena::Arena;
 use super::checks;
 use super::failing::admin;
+use super::value_waits::fails;
 use anyhow::{Context, Result, ensure};
 
 checks!("catalogs": tables_from_catalogs, views_of_catalogs, every_kind_of_column, expressions_with_users_types,
-    expressions_in_a_superusers_table, types_with_other_numbers);
+    expressions_in_a_superusers_table, types_with_other_numbers, constraints_are_validated_again);
 
 const CATALOGS: [&str; 14] = [
     "pg_class",
@@ -45,6 +46,33 @@ fn tables_from_catalogs(a: &Arena) -> Result<()> {
     a.same("SELECT t::text FROM k_found t ORDER BY 1")?;
     a.run(1, "DROP TABLE k_all, k_found")?;
     Ok(())
+}
+
+/// As Rails has its fixtures checked.
+fn constraints_are_validated_again(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE k_parent(id int PRIMARY KEY);
+         CREATE TABLE k_child(id int PRIMARY KEY CONSTRAINT k_positive CHECK (id > 0), parent int CONSTRAINT k_refers REFERENCES k_parent)",
+    )?;
+    let validate =
+        "DO $$ DECLARE name text; BEGIN FOREACH name IN ARRAY '{k_refers, k_positive}'::text[] LOOP
+          EXECUTE format('UPDATE pg_constraint SET convalidated = false WHERE conname = %L;
+                          ALTER TABLE k_child VALIDATE CONSTRAINT %1$I', name);
+        END LOOP; END $$";
+    let fixtures = |id: u32| {
+        format!(
+            "BEGIN; ALTER TABLE k_child DISABLE TRIGGER ALL; INSERT INTO k_child VALUES ({id}, {id});
+             INSERT INTO k_parent VALUES (1) ON CONFLICT DO NOTHING; ALTER TABLE k_child ENABLE TRIGGER ALL; {validate}; COMMIT"
+        )
+    };
+    a.run(2, &fixtures(1))?;
+    a.run(3, validate)?;
+    fails(&a.on(2)?, &fixtures(2), "23503")?;
+    a.expect(
+        "SELECT bool_and(convalidated) FROM pg_constraint WHERE conrelid = 'k_child'::regclass",
+        "t",
+    )
 }
 
 fn views_of_catalogs(a: &Arena) -> Result<()> {

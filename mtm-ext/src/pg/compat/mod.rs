@@ -85,6 +85,12 @@ unsafe extern "C-unwind" {
         slot: *mut pg_sys::TupleTableSlot,
         command: pg_sys::CmdType::Type,
     );
+    /// `catalog/pg_constraint.h`: a table's constraint by its name.
+    pub fn get_relation_constraint_oid(
+        table: pg_sys::Oid,
+        name: *const c_char,
+        missing_ok: bool,
+    ) -> pg_sys::Oid;
     /// `executor/execPartition.h`: where a row belongs. An ERROR if there is no such partition.
     pub fn ExecFindPartition(
         state: *mut pg_sys::ModifyTableState,

@@ -4,7 +4,7 @@
 use super::arena::Arena;
 use super::checks;
 use super::on_the_side::owner;
-use super::row_waits::{table, while_waits};
+use super::row_waits::{table, while_waits, while_waits_here};
 use super::value_waits::{fails, follows, passes};
 use crate::session::{Session, SqlError};
 use crate::wait::until;
@@ -20,6 +20,7 @@ checks!("needless_waits":
     an_upsert_that_changes_nothing_only_locks,
     who_only_locks_rows_commits_beside_a_new_index,
     who_waits_to_change_a_key_has_no_weaker_lock,
+    who_waits_for_a_locker_has_no_new_value,
     keys_that_the_server_hashes_alike,
     a_compressed_value_that_stays_is_no_new_key,
     a_key_that_is_set_to_what_it_is_stays,
@@ -146,6 +147,26 @@ fn who_waits_to_change_a_key_has_no_weaker_lock(a: &Arena) -> Result<()> {
         Ok(refers.run("UPDATE nw_rekeyed SET v = 2 WHERE id = 1; COMMIT").map(drop)?)
     })??;
     a.expect("SELECT v FROM nw_rekeyed WHERE id = 20", "2")
+}
+
+fn who_waits_for_a_locker_has_no_new_value(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE nw_behind(id int PRIMARY KEY, u int UNIQUE, v int)")?;
+    for (change, other) in [
+        ("id = 2", "UPDATE nw_behind SET v = 1 WHERE id = 2"),
+        ("u = 77", "INSERT INTO nw_behind VALUES (3, 77)"),
+    ] {
+        a.run(1, "DELETE FROM nw_behind; INSERT INTO nw_behind VALUES (1, 1), (2, 2)")?;
+        let ((one, two), locker) = (sessions(a)?, a.on(2)?);
+        locker.run("BEGIN; SELECT FROM nw_behind WHERE id = 1 FOR KEY SHARE")?;
+        let update = format!("UPDATE nw_behind SET {change} WHERE id = 1");
+        let outcome = while_waits_here(a, 2, &two, &update, || {
+            let passed = one.run(other);
+            locker.run("COMMIT")?;
+            Ok(passed.map(drop)?)
+        })?;
+        ensure!(outcome.as_ref().is_err_and(|error| error.state == "23505"), "{outcome:?}");
+    }
+    Ok(())
 }
 
 fn keys_that_the_server_hashes_alike(a: &Arena) -> Result<()> {

@@ -181,7 +181,7 @@ pub(super) unsafe fn lock(
         if had.is_some() {
             lock_as(if *keeps_keys { Strength::NoKeyUpdate } else { Strength::Update });
         }
-        if !is_newest(info, old, || *keeps_keys) {
+        if !is_newest(plan, info, old, || *keeps_keys) {
             // A MERGE locks the next version by the columns that it sets.
             if let Some(had) = had.filter(|_| *keeps_keys) {
                 (callbacks().free_rows)(had);
@@ -222,7 +222,7 @@ unsafe fn lock_moved(
         super::lock_merged(state, info, old, false);
         // A trigger may keep a row where it is, for which no partition would be found.
         let may_stay = (*info).ri_TrigDesc.as_ref().is_some_and(|all| all.trig_delete_before_row);
-        if !may_stay && is_newest(info, old, || false) {
+        if !may_stay && is_newest((*state).ps.lefttree, info, old, || false) {
             moved_rows::route(state, info, new, |row| new_rows::expect(state, row, Source::Moves));
         }
     }
@@ -251,10 +251,12 @@ unsafe fn replaced_row(
 
 /// Whether nobody has replaced or deleted a row. Otherwise the server makes another new one, or none, and nothing
 /// may fail for this one. Who is changing it is waited for: after his rollback the server would store this one unchecked.
+/// So is who has locked it: on one server the new values are nobody's until then.
 ///
 /// # Safety
-/// It is the table's [`replaced_row`].
+/// It is the table's [`replaced_row`], and this plan has read it.
 unsafe fn is_newest(
+    plan: *mut pg_sys::PlanState,
     info: *mut pg_sys::ResultRelInfo,
     row: *mut pg_sys::TupleTableSlot,
     keeps_keys: impl Fn() -> bool,
@@ -270,6 +272,8 @@ unsafe fn is_newest(
         let slot = pg_sys::table_slot_create(table, core::ptr::null_mut());
         let is_there =
             pg_sys::table_tuple_fetch_row_version(table, &raw mut place, &raw mut dirty, slot);
+        let is_free = dirty.xmax == pg_sys::InvalidTransactionId
+            && !with_reader(plan, table, |reader| reader.may_be_replaced(place));
         // In the server's own line for the row.
         let mut stays = || {
             pg_sys::table_tuple_lock(
@@ -287,7 +291,7 @@ unsafe fn is_newest(
                 &mut pg_sys::TM_FailureData::default(),
             ) == pg_sys::TM_Result::TM_Ok
         };
-        let is_newest = is_there && (dirty.xmax == pg_sys::InvalidTransactionId || stays());
+        let is_newest = is_there && (is_free || stays());
         pg_sys::ExecDropSingleTupleTableSlot(slot);
         is_newest
     }

@@ -16,6 +16,7 @@ checks!("value_waits":
     values_that_stay_ask_nobody,
     values_that_triggers_give,
     upsert_by_a_value_that_a_trigger_gives,
+    upsert_by_a_default_that_a_trigger_replaces,
     values_of_upserts_and_generated_columns,
     values_of_one_partitions_index,
     values_from_the_newest_version,
@@ -263,6 +264,20 @@ fn upsert_by_a_value_that_a_trigger_gives(a: &Arena) -> Result<()> {
         ensure!(got == expected, "{got} instead of {expected}");
     }
     Ok(())
+}
+
+fn upsert_by_a_default_that_a_trigger_replaces(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE vw_derived(id uuid PRIMARY KEY DEFAULT gen_random_uuid(), name text, n int DEFAULT 0);
+         CREATE FUNCTION vw_derive() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.id = md5(NEW.name); RETURN NEW; END';
+         CREATE TRIGGER derives BEFORE INSERT ON vw_derived FOR EACH ROW EXECUTE FUNCTION vw_derive()",
+    )?;
+    for (name, action) in [("a", "DO NOTHING"), ("b", "(id) DO UPDATE SET n = vw_derived.n + 1")] {
+        let upsert = format!("INSERT INTO vw_derived(name) VALUES ('{name}') ON CONFLICT {action}");
+        follows(a, &upsert, &upsert)?;
+    }
+    a.expect("SELECT name, n FROM vw_derived ORDER BY 1", "a,0;b,1")
 }
 
 fn values_of_upserts_and_generated_columns(a: &Arena) -> Result<()> {

@@ -115,9 +115,14 @@ unsafe fn gets_own_values(
     // SAFETY: the caller's promise.
     unsafe {
         let (plan, form) = ((*state).ps.plan, &*(*index).rd_index);
-        // A trigger may fill a null in.
-        let equal_nulls = form.indnullsnotdistinct
-            || (*relation).trigdesc.as_ref().is_some_and(|all| all.trig_insert_before_row);
+        let has_triggers =
+            (*relation).trigdesc.as_ref().is_some_and(|all| all.trig_insert_before_row);
+        // A trigger may put another value in its place. That is worth a round trip to a statement that would go on.
+        if has_triggers && on_conflict(state) != OnConflictAction::ONCONFLICT_NONE {
+            return false;
+        }
+        // It may also fill a null in.
+        let equal_nulls = form.indnullsnotdistinct || has_triggers;
         let is_own = |place| match source {
             Source::Insert => unique_values::gives((*plan).lefttree, place, equal_nulls),
             Source::Merge(values) => unique_values::are_merged(plan, values, place, equal_nulls),

@@ -5,7 +5,7 @@
 use criterion::{Criterion, criterion_group, criterion_main};
 use mtm_core::{Instant, NodeId, NodeSet};
 use mtm_node::lock_manager::{
-    Lock, LockManager, Place, Purpose, Row, Shared, Strength, Wish, pool_size,
+    Lock, LockManager, Place, Purpose, Request, Row, Shared, Strength, Wish, pool_size,
 };
 use std::hint::black_box;
 
@@ -13,6 +13,8 @@ const HOW: (Strength, Purpose) = (Strength::NoKeyUpdate, Purpose::Change);
 const NOW: Instant = Instant(10_000_000);
 /// So many transactions of the answering node have other rows of the table.
 const HOLDERS: usize = 8;
+/// The locks of a large transaction.
+const LARGE: u64 = 90_000;
 
 fn with_manager<R>(me: u8, places: usize, body: impl FnOnce(&mut LockManager<'_>) -> R) -> R {
     body(&mut LockManager {
@@ -38,6 +40,16 @@ fn requests(c: &mut Criterion) {
             });
         });
     }
+    // One row of the table, and then many of another one.
+    with_manager(1, 100, |manager| {
+        for row in [Row::new(1, 0)].into_iter().chain((0..LARGE).map(|key| Row::new(2, key))) {
+            manager.want(0, row, HOW, NodeSet::EMPTY, NOW);
+        }
+        let request = Request { is_batch: true, ..request };
+        group.bench_function("lend_beside_a_large_transaction", |b| {
+            b.iter(|| manager.asked(request, NOW, |answer| _ = black_box(answer)));
+        });
+    });
     group.finish();
 }
 

@@ -28,6 +28,8 @@ pub struct Lock {
     pub(super) place: u32,
     /// The one that it took before; of a free lock, the next free one.
     older: u32,
+    /// The one that it took before in a table with the same bit.
+    alike: u32,
     /// The next one in its bucket.
     next: u32,
 }
@@ -40,6 +42,7 @@ impl Lock {
         purpose: Purpose::Check,
         place: 0,
         older: END,
+        alike: END,
         next: END,
     };
 
@@ -59,10 +62,13 @@ pub(super) struct Held {
     tables: [u64; 4],
     /// For each of these bits, how many it has.
     counts: [u32; 64],
+    /// And the newest of them.
+    newest_in: [u32; 64],
 }
 
 impl Held {
-    pub(super) const NONE: Self = Self { count: 0, newest: END, tables: [0; 4], counts: [0; 64] };
+    pub(super) const NONE: Self =
+        Self { count: 0, newest: END, tables: [0; 4], counts: [0; 64], newest_in: [END; 64] };
 }
 
 /// What is known of the pool.
@@ -106,7 +112,7 @@ impl LockManager<'_> {
     }
 
     /// Those in one table. If it has too many to look at: none, and how strong they may be. Only for a loan is it worth
-    /// passing any number of others.
+    /// looking at those of a transaction that is large elsewhere.
     pub(super) fn locks_in(
         &self,
         at: usize,
@@ -116,7 +122,7 @@ impl LockManager<'_> {
         let held = &self.places[at].held;
         let count = held.counts[place_of(table)];
         let is_listed = if is_for_loan { count } else { held.count } <= MOST_LOOKED_AT;
-        let alike = self.locks_of(at).filter(move |lock| bit(lock.row.table) == bit(table));
+        let alike = self.list(held.newest_in[place_of(table)], |lock| lock.alike);
         let locks = alike.take(if is_listed { count as usize } else { 0 });
         let unlisted = self.strongest_in(at, table).filter(|_| !is_listed && count > 0);
         (locks.filter(move |lock| lock.row.table == table), unlisted)
@@ -168,9 +174,10 @@ impl LockManager<'_> {
             free => core::mem::replace(&mut pool.free, self.locks[free as usize].older),
         };
         let older = core::mem::replace(&mut held.newest, number);
+        let alike = core::mem::replace(&mut held.newest_in[place_of(row.table)], number);
         let next = core::mem::replace(&mut pool.buckets[bucket(row)], number);
         self.locks[number as usize] =
-            Lock { row, strength, purpose, place: at as u32, older, next };
+            Lock { row, strength, purpose, place: at as u32, older, alike, next };
         pool.shared += u32::from(held.count as usize >= RESERVED);
         held.count += 1;
         held.counts[place_of(row.table)] += 1;
@@ -191,7 +198,7 @@ impl LockManager<'_> {
         let (pool, held) = (&mut self.shared.pool, &mut self.places[at].held);
         while held.count > keeps {
             let number = held.newest;
-            let Lock { row, older, next, .. } = self.locks[number as usize];
+            let Lock { row, older, alike, next, .. } = self.locks[number as usize];
             let mut link = &mut pool.buckets[bucket(row)];
             while *link != number {
                 let before = *link as usize;
@@ -200,6 +207,7 @@ impl LockManager<'_> {
             *link = next;
             self.locks[number as usize].older = core::mem::replace(&mut pool.free, number);
             held.newest = older;
+            held.newest_in[place_of(row.table)] = alike;
             held.count -= 1;
             held.counts[place_of(row.table)] -= 1;
             pool.shared -= u32::from(held.count as usize >= RESERVED);

@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 27] = [
+const ON_NEWEST: [&str; 28] = [
     "receiver_terminated_within",
     "last_values::",
     "commit::",
@@ -71,6 +71,7 @@ const ON_NEWEST: [&str; 27] = [
     "value_waits::",
     "upsert_moments::",
     "needless_waits::",
+    "local_waits::",
     "object_waits::",
     "dependency_waits::",
     "exclusions::",

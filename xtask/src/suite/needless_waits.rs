@@ -3,6 +3,7 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::concurrently::comes_true;
 use super::on_the_side::owner;
 use super::row_waits::{table, while_waits, while_waits_here};
 use super::value_waits::{fails, follows, passes};
@@ -21,6 +22,7 @@ checks!("needless_waits":
     who_only_locks_rows_commits_beside_a_new_index,
     who_waits_to_change_a_key_has_no_weaker_lock,
     who_waits_for_a_locker_has_no_new_value,
+    who_sets_a_key_back_lets_its_holders_commit,
     keys_that_the_server_hashes_alike,
     a_compressed_value_that_stays_is_no_new_key,
     a_key_that_is_set_to_what_it_is_stays,
@@ -167,6 +169,43 @@ fn who_waits_for_a_locker_has_no_new_value(a: &Arena) -> Result<()> {
         ensure!(outcome.as_ref().is_err_and(|error| error.state == "23505"), "{outcome:?}");
     }
     Ok(())
+}
+
+/// Only the second look finds that a key changes; meanwhile sessions of both nodes have come to refer to the row.
+fn who_sets_a_key_back_lets_its_holders_commit(a: &Arena) -> Result<()> {
+    table(a, "nw_gate")?;
+    a.run(
+        1,
+        "CREATE TABLE nw_again(id int PRIMARY KEY, u int UNIQUE); INSERT INTO nw_again VALUES (1, 5);
+         CREATE FUNCTION nw_five(u int) RETURNS int LANGUAGE plpgsql AS
+           'BEGIN PERFORM FROM nw_gate WHERE id = 1 AND u = 6 FOR SHARE; RETURN 5; END'",
+    )?;
+    let (far, two) = (a.on(1)?, a.on(2)?);
+    let (gate, other, near) = (a.on(2)?, a.on(2)?, a.on(2)?);
+    gate.run("BEGIN; SELECT FROM nw_gate WHERE id = 1 FOR UPDATE")?;
+    other.run("BEGIN; UPDATE nw_again SET u = 6")?;
+    let (waiter, keeper, holder) = (two.backend()?, gate.backend()?, near.backend()?);
+    let waits = |backend: i32, is_for_it: bool| {
+        let query = format!(
+            "SELECT wait_event_type = 'Lock' AND ({backend} = ANY (pg_blocking_pids(pid))) = {is_for_it}
+               FROM pg_stat_activity WHERE pid = {waiter}"
+        );
+        comes_true(a, 2, &query)
+    };
+    while_waits_here(a, 2, &two, "BEGIN; UPDATE nw_again SET u = nw_five(u)", move || {
+        other.run("COMMIT")?;
+        waits(keeper, true)?;
+        near.run("BEGIN; SELECT FROM nw_again FOR KEY SHARE")?;
+        far.run(
+            "BEGIN; SELECT FROM nw_again FOR KEY SHARE; UPDATE nw_gate SET v = 1 WHERE id = 2",
+        )?;
+        gate.run("COMMIT")?;
+        waits(keeper, false)?;
+        near.run("COMMIT")?;
+        waits(holder, false)?;
+        Ok(far.run("COMMIT").map(drop)?)
+    })??;
+    Ok(two.run("COMMIT").map(drop)?)
 }
 
 fn keys_that_the_server_hashes_alike(a: &Arena) -> Result<()> {

@@ -178,8 +178,12 @@ pub(super) unsafe fn lock(
         });
         let lock_as = |strength| lock_to_change(plan, relation, place, || strength, Policy::Wait);
         let had = merges_by_values(state, info).then(callbacks().rows_locked);
-        if had.is_some() {
-            lock_as(if *keeps_keys { Strength::NoKeyUpdate } else { Strength::Update });
+        // What foreign keys refer to may have been changed by a trigger, or be another one's that the statement sets back.
+        // Other nodes first: behind the server's lock their holders could not commit.
+        if !*keeps_keys {
+            lock_as(Strength::Update);
+        } else if had.is_some() {
+            lock_as(Strength::NoKeyUpdate);
         }
         if !is_newest(plan, info, old, || *keeps_keys) {
             // A MERGE locks the next version by the columns that it sets.
@@ -192,10 +196,6 @@ pub(super) unsafe fn lock(
         if new_rows::has_condition(state) {
             // So far it was only held.
             super::lock_merged(state, info, old, true);
-        }
-        // What foreign keys refer to may have been changed by a trigger, or be another one's that the statement sets back.
-        if !*keeps_keys {
-            lock_as(Strength::Update);
         }
         new_rows::lock(state, info, new, Source::Replaces(old));
     }

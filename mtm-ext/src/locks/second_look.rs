@@ -4,6 +4,7 @@
 //! whose callback comes when the copy is ready.
 
 use crate::pg::compat;
+use crate::pg::parse::elements;
 use core::ffi::{c_int, c_void};
 use pgrx::pg_sys::{self, CustomScanState, NodeTag};
 
@@ -19,17 +20,28 @@ struct Top {
     watch: Watch,
 }
 
-/// Has `watch` called with each copy of a part of this plan, if that locks rows.
+/// Has `watch` called with each copy of a part of this plan, and with those of its subqueries, if one of these locks rows.
 ///
 /// # Safety
 /// The plan is about to run.
 pub(super) unsafe fn watch_copies(plan: *mut pg_sys::PlanState, mut watch: Watch) {
     // SAFETY: the caller's promise.
     unsafe {
-        let statement = &*(*(*plan).state).es_plannedstmt;
-        if !statement.subplans.is_null() && !statement.rowMarks.is_null() {
+        if subqueries((*plan).state).any(|one| locks(one, core::ptr::null_mut())) {
             visit(plan, (&raw mut watch).cast());
         }
+    }
+}
+
+/// Those that may run again, which no WITH query does that writes. The walker does not find a WITH query from its reader.
+///
+/// # Safety
+/// The query is ready to run.
+unsafe fn subqueries(estate: *mut pg_sys::EState) -> impl Iterator<Item = *mut pg_sys::PlanState> {
+    // SAFETY: the caller's promise; it has null for those that the plan does not use.
+    unsafe {
+        let all = elements::<pg_sys::PlanState>((*estate).es_subplanstates).into_iter();
+        all.filter(|one| one.as_ref().is_some_and(|one| one.type_ != NodeTag::T_ModifyTableState))
     }
 }
 
@@ -51,7 +63,6 @@ unsafe extern "C-unwind" fn visit(node: *mut pg_sys::PlanState, watch: *mut c_vo
         // The walker comes to a subquery once for each of its uses.
         if let Some(second) = second
             && (*second).plan == (*(*node).plan).lefttree
-            && locks((*node).lefttree, core::ptr::null_mut())
         {
             put_on_top(second, *watch.cast::<Watch>());
         }
@@ -131,7 +142,9 @@ unsafe extern "C-unwind" fn begin(
         let top = (*state).ss.ps.plan;
         let copy = pg_sys::ExecInitNode((*top).lefttree, estate, flags);
         (*state).ss.ps.lefttree = copy;
-        ((*top.cast::<Top>()).watch)(copy);
+        for plan in subqueries(estate).chain([copy]) {
+            ((*top.cast::<Top>()).watch)(plan);
+        }
     }
 }
 

@@ -133,6 +133,9 @@ fn a_subquery_that_runs_again_locks_again(a: &Arena) -> Result<()> {
         format!(
             "UPDATE lw_worker w SET v = coalesce({next}, (SELECT max(id) FROM lw_jobs)) WHERE id = 1 RETURNING v"
         ),
+        "WITH j AS MATERIALIZED (SELECT id FROM lw_jobs ORDER BY id FOR UPDATE SKIP LOCKED)
+         UPDATE lw_worker w SET v = (SELECT id FROM j WHERE j.id > w.v LIMIT 1) WHERE id = 1 RETURNING v"
+            .to_owned(),
         format!(
             "MERGE INTO lw_worker w USING (VALUES (1)) s(id) ON w.id = s.id AND {next} > 0
                WHEN MATCHED THEN UPDATE SET v = {next};

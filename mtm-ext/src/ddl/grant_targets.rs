@@ -4,8 +4,8 @@
 use super::local_objects::is_here_only;
 use super::nameless::CONSTRAINTS;
 use super::{owned_objects, sets, temporary_dependencies};
-use crate::pg::compat;
 use crate::pg::parse::{self, c_text, elements, strings, tag};
+use crate::pg::{compat, sys};
 use pgrx::pg_sys::{self, NodeTag, ObjectType, Oid};
 
 /// The objects of such a statement.
@@ -61,8 +61,8 @@ pub(super) unsafe fn objects(stmt: *const pg_sys::Node) -> Vec<(Oid, Oid)> {
     }
 }
 
-/// The constraints that a statement validates. The server reports only those that were not valid, and Rails has its
-/// fixtures checked by saying so in the catalog, which is one node's.
+/// The constraints that a statement validates, with those of heirs. The server reports only those that were not valid, and
+/// Rails has its fixtures checked by saying so in the catalog, which is one node's.
 ///
 /// # Safety
 /// A tree of the parser, inside a transaction.
@@ -72,7 +72,12 @@ unsafe fn validated(table: Oid, alter: &pg_sys::AlterTableStmt) -> impl Iterator
         elements::<pg_sys::AlterTableCmd>(alter.cmds)
             .into_iter()
             .filter(|command| (**command).subtype == pg_sys::AlterTableType::AT_ValidateConstraint)
-            .map(move |command| compat::get_relation_constraint_oid(table, (*command).name, true))
+            .flat_map(move |command| {
+                let (lock, none) = (pg_sys::NoLock as i32, core::ptr::null_mut());
+                let tables = parse::oids(sys::find_all_inheritors(table, lock, none)).into_iter();
+                tables
+                    .map(move |one| compat::get_relation_constraint_oid(one, (*command).name, true))
+            })
     }
 }
 

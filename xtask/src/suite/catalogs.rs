@@ -53,7 +53,8 @@ fn constraints_are_validated_again(a: &Arena) -> Result<()> {
     a.run(
         1,
         "CREATE TABLE k_parent(id int PRIMARY KEY);
-         CREATE TABLE k_child(id int PRIMARY KEY CONSTRAINT k_positive CHECK (id > 0), parent int CONSTRAINT k_refers REFERENCES k_parent)",
+         CREATE TABLE k_child(id int PRIMARY KEY CONSTRAINT k_positive CHECK (id > 0), parent int CONSTRAINT k_refers REFERENCES k_parent);
+         CREATE TABLE k_heir() INHERITS (k_child)",
     )?;
     let validate =
         "DO $$ DECLARE name text; BEGIN FOREACH name IN ARRAY '{k_refers, k_positive}'::text[] LOOP

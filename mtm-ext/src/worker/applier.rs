@@ -324,14 +324,19 @@ fn perform(mine: &WorkerSlot, applier: &mut Applier, task: &[u8]) {
 /// Runs `body`, once more for each table whose functions have not found what they name. After an ERROR the
 /// transaction must be rolled back.
 pub fn trying_otherwise<R>(mut body: impl FnMut() -> R) -> Result<R, Caught> {
+    let mut is_again = false;
     loop {
-        let outcome = bgworker::catching(AssertUnwindSafe(&mut body));
+        let outcome = bgworker::catching(AssertUnwindSafe(|| {
+            if core::mem::replace(&mut is_again, true) {
+                ddl::clear_failed_try();
+            }
+            body()
+        }));
         match &outcome {
             Err(caught) if function_rights::is_worth_another_try(&caught.sqlstate) => {
                 rows::needy_tables::try_again();
                 commit_record::unmark_commit_record();
                 prepared::abort();
-                ddl::clear_failed_try();
             }
             _ => return outcome,
         }

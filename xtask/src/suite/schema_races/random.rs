@@ -10,7 +10,7 @@ use crate::torture::dice::Dice;
 use anyhow::{Context, Result, ensure};
 use mtm_node::definitions;
 
-/// Pairs that are run each time: two minutes' worth.
+/// Pairs that are run each time: a minute's worth.
 const PAIRS: u64 = 50;
 
 pub(in crate::suite) const BEFORE: &str = "

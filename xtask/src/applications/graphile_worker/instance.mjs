@@ -14,6 +14,8 @@ const runner = await run({
   pgPool,
   concurrency: 2,
   crontab: '',
+  // Without it the process ends if it loses the connection while it marks a job as done.
+  preset: { worker: { completeJobBatchDelay: 0 } },
   taskList: { work: async ({ key }) => note(me, 'done', key) },
 });
 for (const event of ['worker:getJob:error', 'worker:fatalError', 'pool:fatalError', 'job:error']) {

@@ -5,6 +5,7 @@
 
 use super::custom_settings::statements as settings;
 use super::{keyless_notice, replica_mode, unidentified};
+use crate::ddl;
 use crate::pg::next_hook;
 use crate::pg::parse::{look_up, tag, written_relations};
 use core::ffi::c_int;
@@ -48,6 +49,7 @@ unsafe extern "C-unwind" fn query_begins(desc: *const pg_sys::QueryDesc) {
         let plan = (*desc).plannedstmt;
         settings::query_begins(desc.addr(), plan);
         if !(*plan).resultRelations.is_null() {
+            ddl::spare_from_delete(desc);
             keyless_notice::look(plan);
             replica_mode::begin(desc.addr(), || written_relations(plan));
         }
@@ -67,10 +69,13 @@ unsafe extern "C-unwind" fn end(desc: *mut pg_sys::QueryDesc) {
 
 next_hook::utility_hook!(utility, run_utility);
 
-unsafe fn run_utility(call: next_hook::Utility) {
+unsafe fn run_utility(mut call: next_hook::Utility) {
     // SAFETY: the server's arguments; this frame has nothing to drop.
     unsafe {
         let stmt = (*call.pstmt).utilityStmt;
+        if tag(stmt) == NodeTag::T_TruncateStmt {
+            call.pstmt = ddl::spare_from_truncate(call.pstmt);
+        }
         let may_matter = matches!(tag(stmt), NodeTag::T_CopyStmt | NodeTag::T_VariableSetStmt);
         if may_matter {
             utility_begins(stmt);

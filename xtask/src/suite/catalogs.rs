@@ -8,7 +8,8 @@ use super::value_waits::fails;
 use anyhow::{Context, Result, ensure};
 
 checks!("catalogs": tables_from_catalogs, views_of_catalogs, every_kind_of_column, expressions_with_users_types,
-    expressions_in_a_superusers_table, types_with_other_numbers, constraints_are_validated_again);
+    expressions_in_a_superusers_table, types_with_other_numbers, constraints_are_validated_again,
+    cleaners_leave_our_tables_alone);
 
 const CATALOGS: [&str; 14] = [
     "pg_class",
@@ -74,6 +75,27 @@ fn constraints_are_validated_again(a: &Arena) -> Result<()> {
         "SELECT bool_and(convalidated) FROM pg_constraint WHERE conrelid = 'k_child'::regclass",
         "t",
     )
+}
+
+/// Test suites empty all tables that are not the server's.
+fn cleaners_leave_our_tables_alone(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE k_cleaned(id serial, v int)")?;
+    let ours = "SELECT (SELECT count(*) FROM mtm.sequence_definitions WHERE sequence = 'k_cleaned_id_seq'::regclass),
+                       (SELECT count(*) FROM mtm.full_identities WHERE relation = 'k_cleaned'::regclass)";
+    for clean in [
+        "TRUNCATE mtm.sequence_definitions, k_cleaned, mtm.full_identities RESTART IDENTITY CASCADE",
+        "TRUNCATE mtm.sequence_definitions; TRUNCATE k_cleaned",
+        "DELETE FROM mtm.sequence_definitions; DELETE FROM mtm.full_identities; DELETE FROM k_cleaned",
+        "DO $$ BEGIN FOR i IN 1..2 LOOP TRUNCATE k_cleaned, mtm.full_identities; END LOOP; END $$",
+    ] {
+        a.run(2, "INSERT INTO k_cleaned(v) VALUES (1)")?;
+        a.run(1, clean)?;
+        a.expect("SELECT count(*) FROM k_cleaned", "0").context(clean)?;
+        a.expect(ours, "1,1").context(clean)?;
+    }
+    // The extension itself still deletes there.
+    a.run(1, "ALTER TABLE k_cleaned ADD PRIMARY KEY (id)")?;
+    a.expect(ours, "1,0")
 }
 
 fn views_of_catalogs(a: &Arena) -> Result<()> {

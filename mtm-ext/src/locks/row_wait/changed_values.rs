@@ -12,7 +12,6 @@ use super::{
 use crate::locks::shared_rows;
 use crate::pg::parse::elements;
 use crate::pg::xact;
-use core::cell::LazyCell;
 use core::ffi::c_int;
 use pgrx::pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY as KEY;
 use pgrx::pg_sys::{self, CmdType, WCOKind};
@@ -173,21 +172,19 @@ pub(super) unsafe fn lock(
     unsafe {
         let (old, relation) = (replaced_row(state, info), (*info).ri_RelationDesc);
         let (plan, place) = ((*state).ps.lefttree, pg_sys::Datum::from(&raw mut (*old).tts_tid));
-        let keeps_keys = LazyCell::new(|| {
-            are_same(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new])
-        });
+        let keeps_keys = are_same(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new]);
         let lock_as = |strength| lock_to_change(plan, relation, place, || strength, Policy::Wait);
         let had = merges_by_values(state, info).then(callbacks().rows_locked);
         // What foreign keys refer to may have been changed by a trigger, or be another one's that the statement sets back.
         // Other nodes first: behind the server's lock their holders could not commit.
-        if !*keeps_keys {
+        if !keeps_keys {
             lock_as(Strength::Update);
         } else if had.is_some() {
             lock_as(Strength::NoKeyUpdate);
         }
-        if !is_newest(plan, info, old, || *keeps_keys) {
+        if !is_newest(plan, info, old, keeps_keys) {
             // A MERGE locks the next version by the columns that it sets.
-            if let Some(had) = had.filter(|_| *keeps_keys) {
+            if let Some(had) = had.filter(|_| keeps_keys) {
                 (callbacks().free_rows)(had);
                 lock_as(Strength::Update);
             }
@@ -222,7 +219,7 @@ unsafe fn lock_moved(
         super::lock_merged(state, info, old, false);
         // A trigger may keep a row where it is, for which no partition would be found.
         let may_stay = (*info).ri_TrigDesc.as_ref().is_some_and(|all| all.trig_delete_before_row);
-        if !may_stay && is_newest((*state).ps.lefttree, info, old, || false) {
+        if !may_stay && is_newest((*state).ps.lefttree, info, old, false) {
             moved_rows::route(state, info, new, |row| new_rows::expect(state, row, Source::Moves));
         }
     }
@@ -259,7 +256,7 @@ unsafe fn is_newest(
     plan: *mut pg_sys::PlanState,
     info: *mut pg_sys::ResultRelInfo,
     row: *mut pg_sys::TupleTableSlot,
-    keeps_keys: impl Fn() -> bool,
+    keeps_keys: bool,
 ) -> bool {
     let mut dirty = xact::dirty_snapshot();
     // SAFETY: the caller's promise.
@@ -282,7 +279,7 @@ unsafe fn is_newest(
                 &raw mut pg_sys::SnapshotAnyData,
                 slot,
                 pg_sys::GetCurrentCommandId(false),
-                match keeps_keys() {
+                match keeps_keys {
                     true => pg_sys::LockTupleMode::LockTupleNoKeyExclusive,
                     false => pg_sys::LockTupleMode::LockTupleExclusive,
                 },

@@ -53,26 +53,26 @@ fn tables_from_catalogs(a: &Arena) -> Result<()> {
 fn constraints_are_validated_again(a: &Arena) -> Result<()> {
     a.run(
         1,
-        "CREATE TABLE k_parent(id int PRIMARY KEY);
-         CREATE TABLE k_child(id int PRIMARY KEY CONSTRAINT k_positive CHECK (id > 0), parent int CONSTRAINT k_refers REFERENCES k_parent);
-         CREATE TABLE k_heir() INHERITS (k_child)",
+        "CREATE TABLE k_account(id int PRIMARY KEY);
+         CREATE TABLE k_fixture(id int PRIMARY KEY CONSTRAINT k_positive CHECK (id > 0), parent int CONSTRAINT k_refers REFERENCES k_account);
+         CREATE TABLE k_heir() INHERITS (k_fixture)",
     )?;
     let validate =
         "DO $$ DECLARE name text; BEGIN FOREACH name IN ARRAY '{k_refers, k_positive}'::text[] LOOP
           EXECUTE format('UPDATE pg_constraint SET convalidated = false WHERE conname = %L;
-                          ALTER TABLE k_child VALIDATE CONSTRAINT %1$I', name);
+                          ALTER TABLE k_fixture VALIDATE CONSTRAINT %1$I', name);
         END LOOP; END $$";
     let fixtures = |id: u32| {
         format!(
-            "BEGIN; ALTER TABLE k_child DISABLE TRIGGER ALL; INSERT INTO k_child VALUES ({id}, {id});
-             INSERT INTO k_parent VALUES (1) ON CONFLICT DO NOTHING; ALTER TABLE k_child ENABLE TRIGGER ALL; {validate}; COMMIT"
+            "BEGIN; ALTER TABLE k_fixture DISABLE TRIGGER ALL; INSERT INTO k_fixture VALUES ({id}, {id});
+             INSERT INTO k_account VALUES (1) ON CONFLICT DO NOTHING; ALTER TABLE k_fixture ENABLE TRIGGER ALL; {validate}; COMMIT"
         )
     };
     a.run(2, &fixtures(1))?;
     a.run(3, validate)?;
     fails(&a.on(2)?, &fixtures(2), "23503")?;
     a.expect(
-        "SELECT bool_and(convalidated) FROM pg_constraint WHERE conrelid = 'k_child'::regclass",
+        "SELECT bool_and(convalidated) FROM pg_constraint WHERE conrelid = 'k_fixture'::regclass",
         "t",
     )
 }

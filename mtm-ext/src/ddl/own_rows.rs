@@ -22,7 +22,7 @@ fn is_spared(table: Oid) -> bool {
     is
 }
 
-/// Lets a DELETE find no rows in such a table.
+/// Lets a DELETE, also within WITH, find no rows in such a table.
 ///
 /// # Safety
 /// The query has been started.
@@ -32,16 +32,17 @@ pub(crate) unsafe fn spare_from_delete(desc: *const pg_sys::QueryDesc) {
     ) -> *mut pg_sys::TupleTableSlot {
         core::ptr::null_mut()
     }
-    // SAFETY: the caller's promise; the node is read as what its tag says, and has an open table.
+    // SAFETY: the caller's promise; a node is read as what its tag says, and has an open table.
     unsafe {
-        let top = (*desc).planstate;
-        if (*desc).operation == pg_sys::CmdType::CMD_DELETE
-            && (*top).type_ == NodeTag::T_ModifyTableState
-            && is_spared(
-                (*(*(*top.cast::<pg_sys::ModifyTableState>()).resultRelInfo).ri_RelationDesc).rd_id,
-            )
-        {
-            pg_sys::ExecSetExecProcNode((*top).lefttree, Some(no_row));
+        let within_with = elements::<pg_sys::PlanState>((*(*desc).estate).es_auxmodifytables);
+        for plan in within_with.into_iter().chain([(*desc).planstate]) {
+            let writer = plan.cast::<pg_sys::ModifyTableState>();
+            if (*plan).type_ == NodeTag::T_ModifyTableState
+                && (*writer).operation == pg_sys::CmdType::CMD_DELETE
+                && is_spared((*(*(*writer).resultRelInfo).ri_RelationDesc).rd_id)
+            {
+                pg_sys::ExecSetExecProcNode((*plan).lefttree, Some(no_row));
+            }
         }
     }
 }

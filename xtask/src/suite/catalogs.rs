@@ -86,6 +86,8 @@ fn cleaners_leave_our_tables_alone(a: &Arena) -> Result<()> {
         "TRUNCATE mtm.sequence_definitions, k_cleaned, mtm.full_identities RESTART IDENTITY CASCADE",
         "TRUNCATE mtm.sequence_definitions; TRUNCATE k_cleaned",
         "DELETE FROM mtm.sequence_definitions; DELETE FROM mtm.full_identities; DELETE FROM k_cleaned",
+        "WITH a AS (DELETE FROM mtm.sequence_definitions), b AS (DELETE FROM k_cleaned RETURNING id),
+              c AS (DELETE FROM mtm.full_identities RETURNING 1) SELECT FROM b, c",
         "DO $$ BEGIN FOR i IN 1..2 LOOP TRUNCATE k_cleaned, mtm.full_identities; END LOOP; END $$",
     ] {
         a.run(2, "INSERT INTO k_cleaned(v) VALUES (1)")?;

@@ -1,5 +1,5 @@
-//! The targets of GRANT, COMMENT, SECURITY LABEL and DEPENDS ON, and whose rights DROP OWNED takes away: the server
-//! reports nothing of that.
+//! The targets of GRANT, COMMENT, SECURITY LABEL, DEPENDS ON and VALIDATE CONSTRAINT, and whose rights DROP OWNED takes
+//! away: the server reports nothing of that.
 
 use super::local_objects::is_here_only;
 use super::nameless::CONSTRAINTS;

@@ -1,31 +1,61 @@
 //! Where something ends in the text of a statement, as PostgreSQL's own scanner would find it.
 
+use core::ops::Range;
+
 /// The place behind so many pairs of outer parentheses, the first of which opens at `from` or later; `None` if the
 /// text ends before. With `escapes`, a backslash also counts in ordinary strings.
 #[must_use]
 pub fn behind_parentheses(sql: &[u8], from: usize, pairs: usize, escapes: bool) -> Option<usize> {
     let (mut at, mut depth, mut pairs) = (from, 0usize, pairs);
     while pairs > 0 {
-        let rest = sql.get(at..).filter(|rest| !rest.is_empty())?;
-        at += match rest {
-            [b'(', ..] => {
-                depth += 1;
-                1
-            }
-            [b')', ..] => {
+        match sql.get(at)? {
+            b'(' => depth += 1,
+            b')' => {
                 depth = depth.checked_sub(1)?;
                 pairs -= usize::from(depth == 0);
-                1
             }
-            [b'\'', ..] => string(rest, escapes || is_escape(&sql[..at]))?,
-            [b'"', ..] => 2 + position(&rest[1..], b"\"")?,
-            [b'-', b'-', ..] => rest.iter().position(|byte| matches!(byte, b'\n' | b'\r'))?,
-            [b'/', b'*', ..] => comment(rest)?,
-            [b'$', ..] if !sql[..at].last().is_some_and(is_inside) => dollars(rest)?,
-            _ => 1,
-        };
+            _ => {}
+        }
+        at += step(sql, at, escapes)?;
     }
     Some(at)
+}
+
+/// For each command of an ALTER TABLE what follows its USING, if it has one; `None` if the text ends too early.
+#[must_use]
+pub fn behind_using(sql: &[u8], escapes: bool) -> Option<Vec<Option<Range<usize>>>> {
+    let (mut at, mut depth, mut start, mut all) = (0, 0usize, None, Vec::new());
+    while let Some(byte) = sql.get(at) {
+        let mut length = step(sql, at, escapes)?;
+        match byte {
+            b'(' | b'[' => depth += 1,
+            b')' | b']' => depth = depth.checked_sub(1)?,
+            b',' if depth == 0 => all.push(start.take().map(|start| start..at)),
+            _ if length == 1 && is_inside(byte) => {
+                length = sql[at..].iter().take_while(|byte| is_inside(byte)).count();
+                if depth == 0 && sql[at..at + length].eq_ignore_ascii_case(b"using") {
+                    start = start.or(Some(at + length));
+                }
+            }
+            _ => {}
+        }
+        at += length;
+    }
+    all.push(start.map(|start| start..at));
+    Some(all)
+}
+
+/// The length of the string, quoted name or comment that begins here; 1 of anything else.
+fn step(sql: &[u8], at: usize, escapes: bool) -> Option<usize> {
+    let rest = &sql[at..];
+    match rest {
+        [b'\'', ..] => string(rest, escapes || is_escape(&sql[..at])),
+        [b'"', ..] => Some(2 + position(&rest[1..], b"\"")?),
+        [b'-', b'-', ..] => Some(rest.iter().take_while(|byte| !b"\n\r".contains(byte)).count()),
+        [b'/', b'*', ..] => comment(rest),
+        [b'$', ..] if !sql[..at].last().is_some_and(is_inside) => dollars(rest),
+        _ => Some(1),
+    }
 }
 
 /// Whether a byte belongs to a word that began before it.
@@ -89,7 +119,7 @@ fn dollars(text: &[u8]) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::behind_parentheses;
+    use super::{behind_parentheses, behind_using};
 
     fn rest(sql: &str, pairs: usize, escapes: bool) -> Option<&str> {
         behind_parentheses(sql.as_bytes(), 0, pairs, escapes).map(|end| &sql[end..])
@@ -110,6 +140,17 @@ mod tests {
         }
         assert_eq!(rest("FROM (1) TO (f('(')) x", 2, false), Some(" x"));
         assert_eq!(rest(r"IN ('\')') x", 1, true), Some(" x"));
+    }
+
+    #[test]
+    fn each_command_has_its_own_using() {
+        let sql = "ALTER TABLE \"using\" ADD housing int DEFAULT f(1, 2), /* using, */ ALTER a TYPE int[] Using(ARRAY[a, 1]) || ARRAY[2, 3],
+                   ALTER b TYPE text USING $$,$$ || ', using' -- the end, using";
+        let found = behind_using(sql.as_bytes(), false).unwrap();
+        let found: Vec<_> = found.into_iter().map(|at| at.map(|at| &sql[at])).collect();
+        let last = " $$,$$ || ', using' -- the end, using";
+        assert_eq!(found, [None, Some("(ARRAY[a, 1]) || ARRAY[2, 3]"), Some(last)]);
+        assert_eq!(behind_using(b"USING 'a", false), None);
     }
 
     #[test]

@@ -19,10 +19,7 @@ pub(super) fn named_by((class, oid): Object) -> Vec<Object> {
                 // SAFETY: the server's text of such a node, whose value is of its type.
                 unsafe {
                     let text = c_text(constant.as_bytes());
-                    let constant = &*pg_sys::stringToNode(text.as_ptr()).cast::<pg_sys::Const>();
-                    if !constant.constisnull {
-                        collect(constant.consttype, constant.constvalue, &mut all);
-                    }
+                    collect_from(&*pg_sys::stringToNode(text.as_ptr()).cast(), &mut all);
                 }
             }
         }
@@ -76,6 +73,17 @@ fn catalog_of(of: Oid) -> Option<Oid> {
         pg_sys::REGDICTIONARYOID => Oid::from_u32(3600),
         _ => return None,
     })
+}
+
+/// Adds those that one constant names.
+///
+/// # Safety
+/// Inside a transaction; the server has made it.
+pub(super) unsafe fn collect_from(constant: &pg_sys::Const, all: &mut Vec<Object>) {
+    if !constant.constisnull {
+        // SAFETY: the caller's promise.
+        unsafe { collect(constant.consttype, constant.constvalue, all) };
+    }
 }
 
 /// # Safety

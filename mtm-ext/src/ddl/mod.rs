@@ -104,6 +104,7 @@ mod statement_stack;
 mod table_rewrite;
 mod tablespace;
 mod temporary;
+mod temporary_conversions;
 mod temporary_dependencies;
 mod temporary_in_scripts;
 mod temporary_trial;

@@ -6,8 +6,8 @@ use super::permission_checks::{Right, locked};
 use super::temporary::{Temporary, temporary};
 use super::text_checks::check_text;
 use super::{
-    create_table_as, mark_replicable, passwords, sets, temporary_dependencies, temporary_trial,
-    unlogged,
+    create_table_as, mark_replicable, passwords, sets, temporary_conversions,
+    temporary_dependencies, temporary_trial, unlogged,
 };
 use crate::pg::parse::{c_text, elements, look_up, tag};
 use crate::pg::{catalog, compat, session};
@@ -89,7 +89,10 @@ pub(super) unsafe fn shipment(
                     (false, false) => (Rows::WithRewritten, Flags::REFILL),
                 }
             }
-            NodeTag::T_AlterTableStmt => alter_table(stmt.cast()),
+            NodeTag::T_AlterTableStmt => {
+                text = temporary_conversions::replaced(stmt.cast(), &text).unwrap_or(text);
+                alter_table(stmt.cast())
+            }
             NodeTag::T_AlterExtensionStmt
                 if updates_us(stmt) && !session::writes(Protocol::SECOND) =>
             {

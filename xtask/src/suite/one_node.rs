@@ -17,6 +17,7 @@ checks!("one_node":
     permanent_objects_that_need_temporary_ones,
     tables_that_need_temporary_types,
     mixtures_of_temporary_and_permanent,
+    conversions_by_temporary_objects,
     truncate_with_partitioned_references,
     extension_scripts_with_temporary_tables,
     imported_foreign_schema,
@@ -249,6 +250,47 @@ fn mixtures_of_temporary_and_permanent(a: &Arena) -> Result<()> {
     session.run("REVOKE ALL ON n_both, n_mine FROM n_both_role, PUBLIC")?;
     session.run("DROP TABLE n_mine, n_both; DROP ROLE n_both_role")?;
     a.expect("SELECT to_regclass('n_both') IS NULL", "t")
+}
+
+/// USING takes no subquery, so migrations put theirs into a temporary function.
+fn conversions_by_temporary_objects(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE n_converted(id int PRIMARY KEY, tags jsonb, k text, n text) PARTITION BY HASH (id);
+         CREATE TABLE n_converted0 PARTITION OF n_converted FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+         INSERT INTO n_converted VALUES (1, '[1, 2]', 'a', '5');
+         CREATE UNLOGGED TABLE n_unconverted(tags jsonb)",
+    )?;
+    let session = a.on(2)?;
+    session.run(
+        "CREATE FUNCTION pg_temp.listed(jsonb) RETURNS int[] LANGUAGE sql
+           AS 'SELECT array_agg(e::int) FROM jsonb_array_elements_text($1) e';
+         CREATE TYPE pg_temp.letter AS ENUM ('a'); CREATE TEMP SEQUENCE counted START 7",
+    )?;
+    for (commands, row) in [
+        (
+            "ALTER n TYPE int USING n::int, ALTER tags TYPE bigint[] USING pg_temp.listed(tags) || ARRAY[3, 4], ADD z int DEFAULT 0",
+            "1 2 3 4,a,5",
+        ),
+        (
+            "ALTER k TYPE char(2) USING CASE WHEN id = 1 THEN k::letter || ';' END -- ,",
+            "1 2 3 4,a;,5",
+        ),
+        ("ALTER n TYPE bigint USING nextval('counted')", "1 2 3 4,a;,7"),
+        // No rewrite, and nothing temporary.
+        ("ALTER n TYPE bigint USING n::bigint", "1 2 3 4,a;,7"),
+    ] {
+        let sql = format!("ALTER TABLE n_converted {commands}");
+        session.run(&sql).map_err(|error| anyhow::anyhow!("{sql}: {error}"))?;
+        let found = a.same("SELECT array_to_string(tags, ' '), k, n FROM n_converted")?;
+        ensure!(found == row, "{sql}: {found}");
+    }
+    if a.cluster.kind == Kind::Multimaster {
+        let sql = "ALTER TABLE n_unconverted ALTER tags TYPE int[] USING pg_temp.listed(tags)";
+        let error = session.refused(sql)?;
+        ensure!(error.state == "0A000", "{error}");
+    }
+    a.run(3, "DROP TABLE n_converted, n_unconverted").map(drop)
 }
 
 fn truncate_with_partitioned_references(a: &Arena) -> Result<()> {

@@ -1,0 +1,154 @@
+//! ALTER COLUMN ... USING with a temporary function or type. Peers get the converted rows and never evaluate the
+//! expression, but they have to understand it: so they get another one.
+
+use super::permission_checks::{Right, locked};
+use super::trusted_constraints::has_own_rows;
+use super::{constants, temporary_dependencies};
+use crate::pg::compat::expression_tree_walker;
+use crate::pg::lockwait::Object;
+use crate::pg::parse::{bytes, c_text, elements, look_up, parse_one, tag};
+use crate::pg::{catalog, inheritance};
+use crate::report;
+use core::ffi::c_void;
+use core::ptr::null_mut;
+use mtm_node::sql::behind_using;
+use pgrx::PgSqlErrorCode;
+use pgrx::pg_sys::{self, NodeTag, Oid};
+
+/// Fails when it is evaluated. A peer may have a child of the table that nobody else has, whose values NULL would wipe out.
+const STAND_IN: &[u8] =
+    b"pg_catalog.current_setting('a temporary object of another node cannot convert these rows')";
+
+/// The statement's text without such expressions; `None` if it has none.
+///
+/// # Safety
+/// `stmt` is about to run, and `text` is its text.
+pub(super) unsafe fn replaced(stmt: *const pg_sys::AlterTableStmt, text: &[u8]) -> Option<Vec<u8>> {
+    // SAFETY: the caller's promise. The server takes the same lock in a moment.
+    unsafe {
+        let columns = conversions(stmt);
+        if columns.iter().all(Option::is_none)
+            || catalog::temporary_schema() == pg_sys::InvalidOid
+            || look_up((*stmt).relation) == pg_sys::InvalidOid
+        {
+            return None;
+        }
+        let table = locked((*stmt).relation, pg_sys::AccessExclusiveLock as i32, Right::Alter);
+        let needy = |one: Option<_>| one.filter(|column| needs_temporary(table, *column));
+        let columns: Vec<_> = columns.into_iter().map(needy).collect();
+        if columns.iter().all(Option::is_none) {
+            return None;
+        }
+        if inheritance::with_attached(table).into_iter().any(has_own_rows) {
+            refuse("Each node converts its own rows of an unlogged or local table.");
+        }
+        let new = with_stand_ins(text, &columns).filter(|new| is_same_otherwise(stmt, new));
+        Some(new.unwrap_or_else(|| refuse("It was not found where the expression ends.")))
+    }
+}
+
+/// For each command the column's definition, if it gives it a new type with USING.
+unsafe fn conversions(stmt: *const pg_sys::AlterTableStmt) -> Vec<Option<*mut pg_sys::ColumnDef>> {
+    // SAFETY: the parser's commands; a new type comes as a ColumnDef, its USING as a raw default.
+    unsafe {
+        let conversion = |command: *mut pg_sys::AlterTableCmd| {
+            let is_one = (*command).subtype == pg_sys::AlterTableType::AT_AlterColumnType;
+            let column = (*command).def.cast::<pg_sys::ColumnDef>();
+            (is_one && !(*column).raw_default.is_null()).then_some(column)
+        };
+        elements((*stmt).cmds).into_iter().map(conversion).collect()
+    }
+}
+
+/// # Safety
+/// The relation is locked, and the column is one of [`conversions`].
+unsafe fn needs_temporary(table: Oid, column: *mut pg_sys::ColumnDef) -> bool {
+    let mut named: Vec<Object> = Vec::new();
+    // SAFETY: the caller's promise; a copy is analysed, as the server does it.
+    unsafe {
+        let (unlocked, read) = (pg_sys::NoLock as i32, pg_sys::AccessShareLock as i32);
+        let relation = pg_sys::relation_open(table, unlocked);
+        let state = pg_sys::make_parsestate(null_mut());
+        let item =
+            pg_sys::addRangeTableEntryForRelation(state, relation, read, null_mut(), false, true);
+        pg_sys::addNSItemToQuery(state, item, false, true, true);
+        let copy = pg_sys::copyObjectImpl((*column).raw_default.cast()).cast();
+        let kind = pg_sys::ParseExprKind::EXPR_KIND_ALTER_COL_TRANSFORM;
+        visit(pg_sys::transformExpr(state, copy, kind), (&raw mut named).cast());
+        pg_sys::free_parsestate(state);
+        pg_sys::relation_close(relation, unlocked);
+    }
+    named.retain(|(_, oid)| oid.to_u32() >= pg_sys::FirstNormalObjectId);
+    named.into_iter().any(|(class, oid)| temporary_dependencies::is_temporary(class, oid))
+}
+
+/// Notes the functions, types and other objects that an expression names.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn visit(node: *mut pg_sys::Node, named: *mut c_void) -> bool {
+    // SAFETY: null or a node of an analysed expression, read as what its tag says, and the list of `needs_temporary`.
+    unsafe {
+        let all = &mut *named.cast::<Vec<Object>>();
+        match tag(node) {
+            NodeTag::T_Invalid => return false,
+            NodeTag::T_List | NodeTag::T_CaseWhen => {}
+            _ => all.push((pg_sys::TypeRelationId, pg_sys::exprType(node))),
+        }
+        if tag(node) == NodeTag::T_Const {
+            constants::collect_from(&*node.cast(), all);
+        }
+        pg_sys::check_functions_in_node(node, Some(note_function), named);
+        expression_tree_walker(node, visit, named)
+    }
+}
+
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn note_function(function: Oid, named: *mut c_void) -> bool {
+    // SAFETY: the list of `visit`.
+    unsafe { (*named.cast::<Vec<Object>>()).push((pg_sys::ProcedureRelationId, function)) };
+    false
+}
+
+/// # Safety
+/// The columns are some of [`conversions`], each at its place.
+unsafe fn with_stand_ins(
+    text: &[u8],
+    columns: &[Option<*mut pg_sys::ColumnDef>],
+) -> Option<Vec<u8>> {
+    // SAFETY: a variable of the session.
+    let places = behind_using(text, unsafe { !pg_sys::standard_conforming_strings })?;
+    let mut new = text.to_vec();
+    // Later places first: those before them stay where they are.
+    for (column, place) in columns.iter().zip(places).rev() {
+        let Some(column) = *column else { continue };
+        // SAFETY: the caller's promise; the server's ERROR if there is no such type. The name is a copy.
+        let name = unsafe {
+            let of = pg_sys::typenameTypeId(null_mut(), (*column).typeName);
+            bytes(pg_sys::format_type_be_qualified(of))
+        };
+        new.splice(place?, [b" CAST(", STAND_IN, b" AS ", &name, b")"].concat());
+    }
+    Some(new)
+}
+
+/// Whether the server reads a text as this statement, but for what follows USING.
+unsafe fn is_same_otherwise(stmt: *const pg_sys::AlterTableStmt, text: &[u8]) -> bool {
+    let text = c_text(text);
+    // SAFETY: the text begins as the statement's does, so it is one of this kind. Only copies are changed.
+    unsafe {
+        let Some(new) = parse_one(&text) else { return false };
+        let both = [pg_sys::copyObjectImpl(stmt.cast()), (*new).stmt.cast()];
+        for column in both.into_iter().flat_map(|one| conversions(one.cast())).flatten() {
+            (*column).raw_default = null_mut();
+        }
+        pg_sys::equal(both[0], both[1])
+    }
+}
+
+fn refuse(detail: &str) -> ! {
+    report::error(
+        PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+        "cannot replicate this USING with a temporary object",
+        detail,
+        "Use a permanent one, and drop it afterwards.",
+    )
+}

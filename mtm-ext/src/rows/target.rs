@@ -17,13 +17,16 @@ use crate::pg::compat;
 use crate::pg::memory::memory_context;
 use crate::pg::parse::oids;
 
+/// A stored value need not fit its column's precision, and must stay what the origin has checked: also where a superuser
+/// has widened the column in that node's catalog alone.
+const ANY_PRECISION: i32 = -1;
+
 /// How one column's values become values here.
 pub(super) struct TakeColumn {
     /// Its place in the local row.
     pub(super) at: usize,
     pub(super) attnum: i16,
     shape: Shape,
-    typmod: i32,
     modifiers: Modifiers,
     receive: Option<(pg_sys::FmgrInfo, Oid)>,
     input: (pg_sys::FmgrInfo, Oid),
@@ -94,9 +97,7 @@ impl Target {
                 if column.key {
                     keys.push(columns.len());
                 }
-                // A stored value need not fit its column's precision, and must stay what the origin has checked.
-                let typmod = if column.typmod == att.atttypmod { -1 } else { att.atttypmod };
-                columns.push(TakeColumn::new(at, att, typmod, context));
+                columns.push(TakeColumn::new(at, att, context));
             }
             let lacks = |generated: bool| {
                 let here = attributes.iter().enumerate();
@@ -229,7 +230,6 @@ impl TakeColumn {
     unsafe fn new(
         at: usize,
         att: &pg_sys::FormData_pg_attribute,
-        typmod: i32,
         context: pg_sys::MemoryContext,
     ) -> Self {
         // SAFETY: catalog lookups; the functions' memory is the target's.
@@ -241,7 +241,6 @@ impl TakeColumn {
                 at,
                 attnum: att.attnum,
                 shape: types::shape(att.atttypid),
-                typmod,
                 modifiers: Modifiers::within(att.atttypid),
                 receive: None,
                 input,
@@ -278,7 +277,7 @@ impl TakeColumn {
                     let (function, io) = (&raw mut self.input.0, self.input.1);
                     let datum = reading(typid, || {
                         self.modifiers.hidden(|| {
-                            pg_sys::InputFunctionCall(function, (*scratch).data, io, self.typmod)
+                            pg_sys::InputFunctionCall(function, (*scratch).data, io, ANY_PRECISION)
                         })
                     });
                     give_back(scratch);
@@ -293,7 +292,7 @@ impl TakeColumn {
                         let datum = reading(typid, || {
                             self.modifiers.hidden(|| {
                                 fill(scratch, bytes);
-                                pg_sys::ReceiveFunctionCall(function, scratch, *io, self.typmod)
+                                pg_sys::ReceiveFunctionCall(function, scratch, *io, ANY_PRECISION)
                             })
                         });
                         if (*scratch).cursor != (*scratch).len {

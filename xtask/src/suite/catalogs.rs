@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 checks!("catalogs": tables_from_catalogs, views_of_catalogs, every_kind_of_column, expressions_with_users_types,
     expressions_in_a_superusers_table, types_with_other_numbers, constraints_are_validated_again,
-    cleaners_leave_our_tables_alone);
+    cleaners_leave_our_tables_alone, a_column_widened_in_the_catalog);
 
 const CATALOGS: [&str; 14] = [
     "pg_class",
@@ -98,6 +98,18 @@ fn cleaners_leave_our_tables_alone(a: &Arena) -> Result<()> {
     // The extension itself still deletes there.
     a.run(1, "ALTER TABLE k_cleaned ADD PRIMARY KEY (id)")?;
     a.expect(ours, "1,0")
+}
+
+/// A well-known way around a rewrite. Until it was gone on all nodes, they round nothing.
+fn a_column_widened_in_the_catalog(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE k_widened(id numeric(5, 2) PRIMARY KEY, t time(0))")?;
+    let widen = "UPDATE pg_attribute SET atttypmod = -1 WHERE attrelid = 'k_widened'::regclass AND attnum > 0";
+    a.run(2, widen)?;
+    a.run(2, "INSERT INTO k_widened VALUES (1.2345, '10:00:00.75')")?;
+    a.expect("SELECT * FROM k_widened", "1.2345,10:00:00.75")?;
+    a.run(1, widen)?;
+    a.run(3, widen)?;
+    a.run(1, "DROP TABLE k_widened").map(drop)
 }
 
 fn views_of_catalogs(a: &Arena) -> Result<()> {

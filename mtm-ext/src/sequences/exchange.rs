@@ -60,7 +60,11 @@ pub(crate) unsafe fn before_alter(relid: pg_sys::Oid, options: *mut pg_sys::List
         return;
     };
     let roomy = i128::from(old.max) - i128::from(old.min) > 1 << 20;
-    let last = old.advanced(used, if roomy { SLACK } else { 0 });
+    // Loaders reserve a block by one large step, of which a hundred would soon use up an integer. Peers that know
+    // proxies hand out none meanwhile.
+    let step = if session::writes(Protocol::THIRD) { old.increment.unsigned_abs() } else { 1 };
+    let slack = u32::try_from(step).map_or(0, |step| SLACK / step);
+    let last = old.advanced(used, if roomy { slack } else { 0 });
     set(relid, Position { last, called: true });
     let (schema, name) = names(relid);
     emit_about(relid, &Message::Floor { schema, name, last, strict: true });

@@ -19,7 +19,24 @@ checks!("sequences":
     a_view_of_the_same_name,
     added_and_changed_at_once,
     operators_of_a_user,
+    blocks_by_one_large_step,
 );
+
+/// As loaders reserve them.
+fn blocks_by_one_large_step(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE q_blocks AS int")?;
+    let mut last: i64 = a.ask(1, "SELECT nextval('q_blocks')")?.parse()?;
+    for node in [1, 2, 3] {
+        a.run(node, "ALTER SEQUENCE q_blocks INCREMENT 1000000")?;
+        let end: i64 = a.ask(node, "SELECT nextval('q_blocks')")?.parse()?;
+        a.run(node, "ALTER SEQUENCE q_blocks INCREMENT 1")?;
+        let next: i64 = a.ask(node, "SELECT nextval('q_blocks')")?.parse()?;
+        ensure!(end - last >= 1_000_000, "the block before {end} overlaps {last}");
+        ensure!((1..2_000_000).contains(&(next - end)), "{next} follows {end}");
+        last = next;
+    }
+    Ok(())
+}
 
 /// An identity column that a statement adds and changes is not taken for another one of the table.
 fn added_and_changed_at_once(a: &Arena) -> Result<()> {

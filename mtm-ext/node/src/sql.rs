@@ -45,6 +45,18 @@ pub fn behind_using(sql: &[u8], escapes: bool) -> Option<Vec<Option<Range<usize>
     Some(all)
 }
 
+/// The text with `new` wherever it has the name `old`, which is in double quotes; `None` if it ends too early.
+#[must_use]
+pub fn with_name_replaced(sql: &[u8], old: &[u8], new: &[u8], escapes: bool) -> Option<Vec<u8>> {
+    let (mut at, mut all) = (0, Vec::new());
+    while at < sql.len() {
+        let part = &sql[at..at + step(sql, at, escapes)?];
+        all.extend_from_slice(if part == old { new } else { part });
+        at += part.len();
+    }
+    Some(all)
+}
+
 /// The length of the string, quoted name or comment that begins here; 1 of anything else.
 fn step(sql: &[u8], at: usize, escapes: bool) -> Option<usize> {
     let rest = &sql[at..];
@@ -119,7 +131,7 @@ fn dollars(text: &[u8]) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{behind_parentheses, behind_using};
+    use super::{behind_parentheses, behind_using, with_name_replaced};
 
     fn rest(sql: &str, pairs: usize, escapes: bool) -> Option<&str> {
         behind_parentheses(sql.as_bytes(), 0, pairs, escapes).map(|end| &sql[end..])
@@ -151,6 +163,13 @@ mod tests {
         let last = " $$,$$ || ', using' -- the end, using";
         assert_eq!(found, [None, Some("(ARRAY[a, 1]) || ARRAY[2, 3]"), Some(last)]);
         assert_eq!(behind_using(b"USING 'a", false), None);
+    }
+
+    #[test]
+    fn only_whole_names_are_replaced() {
+        let new =
+            with_name_replaced(br#""A" IS '"A"', "AA" /* "A" */,"A""#, br#""A""#, b"b", false);
+        assert_eq!(new.unwrap(), br#"b IS '"A"', "AA" /* "A" */,b"#);
     }
 
     #[test]

@@ -272,6 +272,8 @@ fn execute(s: &Statement) {
     unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) };
     // SAFETY: a fresh tree of the parser.
     unsafe { dropped_roles::refuse_needed((*raw).stmt) };
+    // SAFETY: a fresh tree of the parser.
+    unsafe { super::internal_triggers::resolve((*raw).stmt) };
     if crate::guc::guesses() {
         // SAFETY: a fresh tree of the parser.
         unsafe { lock_holders::lock_written_by_name((*raw).stmt) };

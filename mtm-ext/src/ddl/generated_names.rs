@@ -6,7 +6,8 @@
 //! there, it waits for that one, as for any lock, and one of the two fails.
 //!
 //! Names of triggers that belong to constraints are not among them: they contain the OID of their
-//! trigger, which keeps them apart from those that are made later on the same node.
+//! trigger, which keeps them apart from those that are made later on the same node. See
+//! [`super::internal_triggers`].
 
 use super::message;
 use super::nameless::{CATALOGS, Object, named_by_server};

@@ -64,6 +64,7 @@ mod hash_partitions;
 mod if_exists;
 mod impersonation;
 mod import_foreign_schema;
+mod internal_triggers;
 mod interpreters;
 mod key_fields;
 mod lent_schema;

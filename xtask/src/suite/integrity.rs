@@ -17,6 +17,7 @@ checks!("integrity":
     schema_changes_in_between,
     nulls_and_partial_keys,
     constraints_switched_off,
+    one_trigger_of_a_constraint_by_its_name,
     parent_is_seen_at_once,
     freed_parent_is_seen_at_once,
     busy_parent_is_not_waited_for,
@@ -270,6 +271,40 @@ fn constraints_switched_off(a: &Arena) -> Result<()> {
     a.run(2, "INSERT INTO i_off VALUES (1), (2), (3)")?;
     a.run(3, "SET session_replication_role = replica; DELETE FROM i_off WHERE id = 3")?;
     a.expect("SELECT (SELECT count(*) FROM i_off), (SELECT count(*) FROM i_off_c)", "2,3")
+}
+
+/// Such a name contains an OID, and may be that of another trigger on the other nodes.
+fn one_trigger_of_a_constraint_by_its_name(a: &Arena) -> Result<()> {
+    a.run(2, "CREATE TEMP TABLE i_takes_numbers()")?;
+    a.run(
+        1,
+        "CREATE TABLE i_named(id int PRIMARY KEY);
+         CREATE TABLE i_named_c(id int UNIQUE DEFERRABLE, one int REFERENCES i_named, two int REFERENCES i_named)",
+    )?;
+    let triggers = "FROM pg_trigger t JOIN pg_constraint c ON c.oid = tgconstraint WHERE conrelid = 'i_named_c'::regclass";
+    let changed = format!(
+        "SELECT conname, tgfoid::regproc, tgenabled, obj_description(t.oid), tgname = 'mine' {triggers}
+           AND (tgenabled <> 'O' OR obj_description(t.oid) <> '' OR tgname = 'mine') ORDER BY 1, tgtype"
+    );
+    let say = |node, constraint: &str, function: &str, sql: &str| {
+        let one = format!(
+            "SELECT format($${sql}$$, tgname, tgrelid::regclass) {triggers}
+               AND conname = 'i_named_c_{constraint}' AND tgfoid::regproc::text LIKE '%{function}%'"
+        );
+        a.run(node, &a.ask(node, &one)?).map(drop)
+    };
+    say(2, "two_fkey", "check_ins", "ALTER TABLE %2$s DISABLE TRIGGER %1$I")?;
+    a.expect(&changed, r#"i_named_c_two_fkey,"RI_FKey_check_ins",D,~,f"#)?;
+    a.run(3, "INSERT INTO i_named_c VALUES (1, NULL, 9); DELETE FROM i_named_c")?;
+    ensure!(a.on(3)?.refused("INSERT INTO i_named_c VALUES (1, 9, NULL)")?.state == "23503");
+    say(3, "two_fkey", "check_ins", "ALTER TABLE %2$s ENABLE TRIGGER %1$I")?;
+    say(2, "one_fkey", "noaction_del", "ALTER TRIGGER %I ON %s RENAME TO mine")?;
+    say(2, "id_key", "recheck", "COMMENT ON TRIGGER %I ON %s IS 'said'")?;
+    a.expect(
+        &changed,
+        r#"i_named_c_id_key,unique_key_recheck,O,said,f;i_named_c_one_fkey,"RI_FKey_noaction_del",O,~,t"#,
+    )?;
+    a.run(1, "DROP TABLE i_named_c, i_named").map(drop)
 }
 
 /// Sessions of a node that do not wait for the others' commits.

@@ -12,6 +12,7 @@ pub mod copied_rows;
 mod entries;
 mod hashes;
 mod index_conditions;
+mod marked_rows;
 mod moved_rows;
 mod new_rows;
 mod optimistic;
@@ -26,9 +27,9 @@ use super::shared_rows;
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::compat;
 use core::cell::RefCell;
-use core::ffi::{CStr, c_void};
+use core::ffi::c_void;
 use mtm_node::lock_manager::{Purpose, Row, Strength};
-use pgrx::pg_sys::{self, CmdType, LockTupleMode, LockWaitPolicy, NodeTag, Oid};
+use pgrx::pg_sys::{self, CmdType, LockTupleMode, NodeTag, Oid};
 use row_names::hidden;
 use smallvec::SmallVec;
 use versions::Reader;
@@ -318,7 +319,7 @@ unsafe extern "C-unwind" fn lock_rows(
                 new_rows::expect(state, slot, asked_indexes::Source::Insert);
                 true
             }
-            Taker::Locks(state) => lock_marked(plan, state, slot),
+            Taker::Locks(state) => marked_rows::lock(plan, state, slot),
             Taker::Merges => true,
         }
     }
@@ -431,57 +432,6 @@ unsafe fn sets_no_key(
     // SAFETY: the caller's promise.
     let mode = unsafe { pg_sys::ExecUpdateLockMode((*state).ps.state, info) };
     mode == LockTupleMode::LockTupleNoKeyExclusive
-}
-
-/// # Safety
-/// As [`lock_rows`].
-unsafe fn lock_marked(
-    plan: *mut pg_sys::PlanState,
-    state: *mut pg_sys::LockRowsState,
-    slot: *mut pg_sys::TupleTableSlot,
-) -> bool {
-    // SAFETY: the state's marks are of open tables.
-    unsafe {
-        let marks = (*state).lr_arowMarks;
-        for i in 0..pg_sys::list_length(marks) as usize {
-            let aux = (*(*marks).elements.add(i)).ptr_value.cast::<pg_sys::ExecAuxRowMark>();
-            let mark = (*aux).rowmark;
-            let how = shared_rows::strength((*mark).markType).map(|how| how as u8);
-            let Some(strength) = how.and_then(Strength::from_number) else { continue };
-            // A row of another partition, or of another side of a join that has none.
-            let table = hidden(slot, i32::from((*aux).toidAttNo)).map(|oid| oid.value() as u32);
-            if (*mark).rti != (*mark).prti && table != Some((*mark).relid.to_u32()) {
-                continue;
-            }
-            let Some(place) = hidden(slot, i32::from((*aux).ctidAttNo)) else { continue };
-            if !shared_rows::is_shared((*mark).relation) {
-                continue;
-            }
-            let policy = match (*mark).waitPolicy {
-                LockWaitPolicy::LockWaitBlock => Policy::Wait,
-                _ => Policy::Ask,
-            };
-            offer(plan, (*mark).relation, place, strength);
-            if lock_at(plan, (*mark).relation, place, || (strength, Purpose::Hold), policy)
-                == Got::Busy
-            {
-                if (*mark).waitPolicy == LockWaitPolicy::LockWaitSkip {
-                    return false;
-                }
-                let name = CStr::from_ptr((*(*(*mark).relation).rd_rel).relname.data.as_ptr());
-                pgrx::ereport!(
-                    ERROR,
-                    pgrx::PgSqlErrorCode::ERRCODE_LOCK_NOT_AVAILABLE,
-                    format!(
-                        "could not obtain lock on row in relation \"{}\"",
-                        name.to_string_lossy()
-                    ),
-                    "A transaction of another node has locked it."
-                );
-            }
-        }
-        true
-    }
 }
 
 /// # Safety

@@ -1,0 +1,137 @@
+//! The rows of FOR UPDATE and its weaker kinds: one for each table of a join.
+//!
+//! The server locks them one after the other. So each is locked here before the next is asked for: who waits for one has
+//! those before it on all nodes, and those behind it on none.
+
+use super::row_names::hidden;
+use super::{lock_at, offer};
+use crate::locks::shared_rows;
+use crate::pg::callbacks::{Got, Policy};
+use crate::transaction::statement_hooks;
+use core::ffi::CStr;
+use mtm_node::lock_manager::{Purpose, Strength};
+use pgrx::pg_sys::{self, LockWaitPolicy, TM_Result};
+use smallvec::SmallVec;
+
+/// A row that the server is about to lock.
+struct Marked {
+    mark: *mut pg_sys::ExecRowMark,
+    place: pg_sys::Datum,
+    strength: Strength,
+}
+
+/// Whether a row of the plan is to be handed over: `false` if it is to be skipped.
+///
+/// # Safety
+/// The plan is watched, lies below `state`, and has just given this row.
+pub(super) unsafe fn lock(
+    plan: *mut pg_sys::PlanState,
+    state: *mut pg_sys::LockRowsState,
+    slot: *mut pg_sys::TupleTableSlot,
+) -> bool {
+    let mut earlier = SmallVec::<[Marked; 2]>::new();
+    // SAFETY: the caller's promise; the state's marks are of open tables.
+    unsafe {
+        let marks = statement_hooks::cells((*state).lr_arowMarks);
+        for row in marks.filter_map(|cell| Marked::of(&*cell.ptr_value.cast(), slot)) {
+            if shared_rows::is_shared((*row.mark).relation) {
+                for one in earlier.drain(..) {
+                    match one.take(state) {
+                        TM_Result::TM_Ok => {}
+                        // It may be free when the server tries, which would then go on unasked.
+                        TM_Result::TM_WouldBlock => return false,
+                        // The server comes no further, either.
+                        _ => return true,
+                    }
+                }
+                if !row.ask(plan) {
+                    return false;
+                }
+            }
+            earlier.push(row);
+        }
+    }
+    true
+}
+
+impl Marked {
+    /// `None` if this mark locks no row of a table for this row of the plan.
+    ///
+    /// # Safety
+    /// As [`lock`]; it is one of the state's marks.
+    unsafe fn of(aux: &pg_sys::ExecAuxRowMark, slot: *mut pg_sys::TupleTableSlot) -> Option<Self> {
+        // SAFETY: the caller's promise.
+        unsafe {
+            let mark = aux.rowmark;
+            let strength = Strength::from_number(shared_rows::strength((*mark).markType)? as u8)?;
+            // A row of another partition, or of another side of a join that has none.
+            let table = hidden(slot, i32::from(aux.toidAttNo)).map(|oid| oid.value() as u32);
+            if (*mark).rti != (*mark).prti && table != Some((*mark).relid.to_u32()) {
+                return None;
+            }
+            let place = hidden(slot, i32::from(aux.ctidAttNo))?;
+            let is_table =
+                (*(*mark).relation.as_ref()?.rd_rel).relkind as u8 == pg_sys::RELKIND_RELATION;
+            is_table.then_some(Self { mark, place, strength })
+        }
+    }
+
+    /// Asks other nodes for it; `false` if it is to be skipped.
+    ///
+    /// # Safety
+    /// As [`lock`].
+    unsafe fn ask(&self, plan: *mut pg_sys::PlanState) -> bool {
+        // SAFETY: the caller's promise.
+        unsafe {
+            let (table, waits) = ((*self.mark).relation, (*self.mark).waitPolicy);
+            let policy =
+                if waits == LockWaitPolicy::LockWaitBlock { Policy::Wait } else { Policy::Ask };
+            offer(plan, table, self.place, self.strength);
+            let got = lock_at(plan, table, self.place, || (self.strength, Purpose::Hold), policy);
+            if got == Got::Busy && waits != LockWaitPolicy::LockWaitSkip {
+                let name =
+                    CStr::from_ptr((*(*table).rd_rel).relname.data.as_ptr()).to_string_lossy();
+                pgrx::ereport!(
+                    ERROR,
+                    pgrx::PgSqlErrorCode::ERRCODE_LOCK_NOT_AVAILABLE,
+                    format!("could not obtain lock on row in relation \"{name}\""),
+                    "A transaction of another node has locked it."
+                );
+            }
+            got != Got::Busy
+        }
+    }
+
+    /// Takes the server's lock, just as that is going to once more.
+    ///
+    /// # Safety
+    /// As [`lock`].
+    unsafe fn take(&self, state: *mut pg_sys::LockRowsState) -> TM_Result::Type {
+        let mut flags = pg_sys::TUPLE_LOCK_FLAG_LOCK_UPDATE_IN_PROGRESS;
+        if !statement_hooks::keeps_its_snapshot() {
+            flags |= pg_sys::TUPLE_LOCK_FLAG_FIND_LAST_VERSION;
+        }
+        let mut failure = pg_sys::TM_FailureData::default();
+        // SAFETY: the caller's promise. Strengths have the server's numbers. It changes the place, so it gets a copy; the slot
+        // is the one that it uses for this mark, and empties before that.
+        unsafe {
+            let (mark, estate) = (&*self.mark, &*(*state).ps.state);
+            let mut place = *self.place.cast_mut_ptr::<pg_sys::ItemPointerData>();
+            let slot =
+                pg_sys::EvalPlanQualSlot(&raw mut (*state).lr_epqstate, mark.relation, mark.rti);
+            let result = pg_sys::table_tuple_lock(
+                mark.relation,
+                &raw mut place,
+                estate.es_snapshot,
+                slot,
+                estate.es_output_cid,
+                self.strength as pg_sys::LockTupleMode::Type,
+                mark.waitPolicy,
+                flags as u8,
+                &raw mut failure,
+            );
+            pg_sys::ExecClearTuple(slot);
+            result
+        }
+    }
+}

@@ -23,6 +23,7 @@ mod optimistic;
 mod proxies;
 mod request;
 mod search_budget;
+mod sleepers;
 
 pub use batches::Rows;
 pub use held::{Lock, RESERVED, SHARED, pool_size};

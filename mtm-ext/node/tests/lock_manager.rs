@@ -655,6 +655,24 @@ fn who_goes_with_the_holder_of_a_row_passes_who_waits_for_him() {
 }
 
 #[test]
+fn who_keeps_a_sleeper_waiting_passes_those_behind_that() {
+    let mut world = World::new(1, 3, 1, false);
+    assert!(world.updates(0, 0, 1).is_some(), "the sleeper");
+    let behind = world.want(1, 0, Row::new(7, 1), Strength::NoKeyUpdate);
+    assert!(!world.gets(1, 0, behind));
+    assert_eq!(world.updates(0, 1, 1), None, "it stands in line");
+    assert_eq!(world.manager(0).possible_sleepers(1), [0]);
+    assert!(!world.manager(0).join_sleeper(1, 2) && world.manager(0).join_sleeper(1, 0));
+    assert_eq!(world.manager(0).possible_sleepers(1), []);
+    world.release(0, 0);
+    assert!(!world.gets(1, 0, behind), "the row stays with the node");
+    let again = Wish::Asks(world.manager(0).request(1).unwrap(), world.alive.without(id(0)));
+    assert!(world.gets(0, 1, again));
+    world.release(0, 1);
+    assert!(world.gets(1, 0, behind));
+}
+
+#[test]
 fn a_check_waits_only_for_who_changes_its_row() {
     use Purpose::{Change, Check, Hold};
     let row = Row::new(7, 1);

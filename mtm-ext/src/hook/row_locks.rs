@@ -134,6 +134,7 @@ impl Wait {
                     release(u32::MAX);
                     return Got::Needless;
                 }
+                Standing::Waits(_, busy) if !busy.is_empty() && joins_sleeper(me) => continue,
                 Standing::Waits(missing, busy) => {
                     if !busy.is_empty() && self.policy == Policy::Ask {
                         release(u32::MAX);
@@ -171,6 +172,17 @@ impl Wait {
             }
         }
     }
+}
+
+/// Whether a session of this node has the row that this one wants, and waits for this one: then both have it.
+fn joins_sleeper(me: usize) -> bool {
+    let waits_for_me =
+        |at: &usize| lockwait::next_to(*at as proc::ProcNo).contains(&proc::my_procno());
+    let possible = shmem::row_locks(|locks| locks.possible_sleepers(me));
+    possible
+        .into_iter()
+        .filter(waits_for_me)
+        .any(|at| shmem::row_locks(|locks| locks.join_sleeper(me, at)))
 }
 
 pub(super) fn raise_timeout(detail: &str) -> ! {

@@ -3,7 +3,7 @@
 
 use super::arena::{Arena, flat};
 use super::checks;
-use super::row_waits::{table, while_waits};
+use super::row_waits::{table, while_waits, while_waits_here};
 use super::value_waits::fails;
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -19,7 +19,73 @@ checks!("local_waits":
     who_is_waited_for_goes_first,
     a_subquery_that_runs_again_locks_again,
     a_row_that_is_deleted_after_a_wait_stays_locked,
+    a_join_locks_its_rows_one_after_the_other,
+    who_is_waited_for_takes_a_row_again,
 );
+
+fn a_join_locks_its_rows_one_after_the_other(a: &Arena) -> Result<()> {
+    table(a, "lw_joined")?;
+    let join =
+        "SELECT x.v, y.v FROM lw_joined x, lw_joined y WHERE (x.id, y.id) = (1, 2) FOR UPDATE";
+    let row = |id| format!("SELECT FROM lw_joined WHERE id = {id} FOR UPDATE NOWAIT");
+    for (held, node) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
+        let (holder, joiner) = (a.on(node)?, a.on(1)?);
+        holder.run("UPDATE lw_joined SET v = 0")?;
+        holder.run(&format!("BEGIN; UPDATE lw_joined SET v = 7 WHERE id = {held}"))?;
+        joiner.run("BEGIN")?;
+        let waits = if node == 1 { while_waits_here } else { while_waits };
+        let got = waits(a, 1, &joiner, join, || {
+            let looked = [1, 3].into_iter().try_for_each(|other| match held {
+                1 => a.run(other, &row(2)).map(drop),
+                _ => fails(&a.on(other)?, &row(1), "55P03"),
+            });
+            holder.run("COMMIT")?;
+            looked
+        })??;
+        ensure!(flat(&got) == if held == 1 { "7,0" } else { "0,7" }, "{}", flat(&got));
+        fails(&holder, &row(1), "55P03")?;
+        fails(&holder, &row(2), "55P03")?;
+        joiner.run("ROLLBACK")?;
+    }
+    // What it has locked before it skips a pair stays locked.
+    let (holder, joiner) = (a.on(2)?, a.on(1)?);
+    holder.run(&format!("BEGIN; {}", row(2)))?;
+    ensure!(joiner.run(&format!("BEGIN; {join} SKIP LOCKED"))?.is_empty());
+    fails(&a.on(3)?, &row(1), "55P03")
+}
+
+/// Who waits for a released savepoint sleeps through the rollback of the one around it, as in retries of PL/pgSQL.
+fn who_is_waited_for_takes_a_row_again(a: &Arena) -> Result<()> {
+    table(a, "lw_again")?;
+    let update = "UPDATE lw_again SET v = v + 1 WHERE id = 1";
+    let upsert =
+        "INSERT INTO lw_again VALUES (11, 1) ON CONFLICT (id) DO UPDATE SET v = lw_again.v + 1";
+    for (sql, id) in [(update, 1), (upsert, 11)] {
+        let (holder, sleeper, other) = (a.on(1)?, a.on(1)?, a.on(2)?);
+        let waits = format!(
+            "SELECT wait_event_type FROM pg_stat_activity WHERE pid = {}",
+            other.backend()?
+        );
+        let whole = format!("BEGIN; {sql}; COMMIT");
+        holder.run(&format!("BEGIN; SAVEPOINT a; SAVEPOINT b; {sql}; RELEASE b"))?;
+        while_waits_here(a, 1, &sleeper, &whole, || {
+            holder.run("ROLLBACK TO a")?;
+            std::thread::scope(|scope| {
+                let third = scope.spawn(|| other.run(&whole));
+                let stands =
+                    until("the third one waits or has passed", Duration::from_secs(20), || {
+                        Ok((third.is_finished() || a.ask(2, &waits)? == "Lock").then_some(()))
+                    });
+                let again = holder.run(sql);
+                holder.run("COMMIT").and(again)?;
+                third.join().expect("no panic")?;
+                stands
+            })
+        })??;
+        a.expect(&format!("SELECT v FROM lw_again WHERE id = {id}"), "3")?;
+    }
+    Ok(())
+}
 
 fn a_row_that_no_longer_matches_stays_locked(a: &Arena) -> Result<()> {
     table(a, "lw_job")?;
@@ -162,7 +228,7 @@ fn a_subquery_that_runs_again_locks_again(a: &Arena) -> Result<()> {
     while_waits(a, 2, &two, &take, || Ok(other.run("COMMIT").map(drop)?))??;
     holder.run("ROLLBACK")?;
     a.expect("SELECT v FROM lw_worker WHERE id <= 2 ORDER BY id", "6;8")?;
-    // That plan runs all that it may need, so nobody makes it on suspicion.
+    // Beside a holder who is in nobody's way there is no second look, which would run the other subquery and fail.
     let holder = a.on(2)?;
     holder.run("BEGIN; SELECT FROM lw_worker FOR KEY SHARE")?;
     a.run(2, &format!("UPDATE lw_worker w SET v = coalesce({next}, (SELECT id FROM lw_jobs))"))

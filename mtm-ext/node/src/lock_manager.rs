@@ -35,7 +35,7 @@ pub use search_budget::SearchBudget;
 use crate::place_set::PlaceSet;
 use batches::Loans;
 use held::{Held, Pool};
-use mtm_core::{Instant, NodeId, NodeSet};
+use mtm_core::{Instant, MAX_NODES, NodeId, NodeSet};
 use optimistic::{Stripes, closed_by};
 use proxies::Part;
 
@@ -113,8 +113,8 @@ struct Wanted {
     closed: u64,
     /// Who has said that one of its transactions is in the way.
     busy: NodeSet,
-    /// The strongest way in which one of these has the row, and does not only wait for it.
-    behind: Option<Strength>,
+    /// For each node its last word on how strongly the row is held there, and not only waited for. Holders come and go.
+    held: [Option<Strength>; MAX_NODES as usize],
     searches: Searches,
     /// Who took part in the cluster.
     others: NodeSet,
@@ -123,7 +123,13 @@ struct Wanted {
 impl Wanted {
     const fn new(request: Request, missing: NodeSet, others: NodeSet) -> Self {
         let (asked, busy, searches) = (NodeSet::EMPTY, NodeSet::EMPTY, Searches::NONE);
-        Self { request, missing, asked, closed: 0, busy, behind: None, searches, others }
+        let held = [None; MAX_NODES as usize];
+        Self { request, missing, asked, closed: 0, busy, held, searches, others }
+    }
+
+    /// The strongest way in which somebody has the row for whom it still waits.
+    fn behind(&self) -> Option<Strength> {
+        self.missing.iter().filter_map(|node| self.held[node.index()]).max()
     }
 
     /// Whether another request need not wait for this one, since it goes with the locks that this one waits for.
@@ -132,7 +138,7 @@ impl Wanted {
     fn is_passed_by(&self, other: &Request) -> bool {
         self.request.comes_before(other)
             && !other.row.is_whole()
-            && self.behind.is_some_and(|held| {
+            && self.behind().is_some_and(|held| {
                 other.has_spans
                     || !held.excludes(other.strength)
                     || other.has.is_some_and(|has| has.excludes(held))
@@ -638,7 +644,7 @@ impl LockManager<'_> {
             return None;
         }
         if let LockMessage::Busy(_, held) = *answer {
-            wanted.behind = wanted.behind.max(held);
+            wanted.held[from.index()] = held;
         }
         let name = wanted.request.row.table;
         if let LockMessage::Lent { except, .. } = answer {

@@ -655,6 +655,22 @@ fn who_goes_with_the_holder_of_a_row_passes_who_waits_for_him() {
 }
 
 #[test]
+fn who_goes_with_the_last_holder_passes_when_a_stronger_one_has_ended() {
+    for stronger in [0, 2] {
+        let (mut world, row) = (World::new(1, 3, 1, false), Row::new(7, 1));
+        let refers = world.want(0, 0, row, Strength::KeyShare);
+        assert!(world.gets(0, 0, refers) && world.updates(stronger, 1, 1).is_some());
+        let deletes = world.want(1, 0, row, Strength::Update);
+        assert!(!world.gets(1, 0, deletes));
+        let updates = world.want(2, 0, row, Strength::NoKeyUpdate);
+        assert!(!world.gets(2, 0, updates));
+        world.release(stronger, 1);
+        // Both ask again.
+        assert!(!world.gets(1, 0, deletes) && world.gets(2, 0, updates));
+    }
+}
+
+#[test]
 fn who_keeps_a_sleeper_waiting_passes_those_behind_that() {
     let mut world = World::new(1, 3, 1, false);
     assert!(world.updates(0, 0, 1).is_some(), "the sleeper");

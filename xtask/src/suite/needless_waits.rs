@@ -30,7 +30,26 @@ checks!("needless_waits":
     values_are_taken_in_the_order_of_indexes,
     an_upsert_that_waits_has_no_later_value,
     a_row_that_no_longer_matches_is_only_locked,
+    an_update_passes_who_waits_for_a_foreign_key_alone,
 );
+
+/// Who wants the whole row has waited for an update, too, which is over.
+fn an_update_passes_who_waits_for_a_foreign_key_alone(a: &Arena) -> Result<()> {
+    table(a, "nw_passed")?;
+    let update = "UPDATE nw_passed SET v = v + 1 WHERE id = 1";
+    for node in [1, 3] {
+        let (child, earlier) = (a.on(1)?, a.on(node)?);
+        child.run("BEGIN; SELECT FROM nw_passed WHERE id = 1 FOR KEY SHARE")?;
+        earlier.run(&format!("BEGIN; {update}"))?;
+        while_waits(a, 2, &a.on(2)?, "SELECT FROM nw_passed WHERE id = 1 FOR UPDATE", || {
+            earlier.run("COMMIT")?;
+            let later = a.run(3, &format!("SET LOCAL lock_timeout = '10s'; {update}"));
+            child.run("COMMIT")?;
+            later.map(drop)
+        })??;
+    }
+    Ok(())
+}
 
 /// A session on node 1 that may not wait, and one in a transaction on node 2.
 fn sessions(a: &Arena) -> Result<(Session, Session)> {

@@ -689,6 +689,19 @@ fn who_keeps_a_sleeper_waiting_passes_those_behind_that() {
 }
 
 #[test]
+fn nobody_shares_a_lock_beside_a_holder_of_another_node() {
+    for held in [Strength::KeyShare, Strength::Share] {
+        let (mut world, row) = (World::new(1, 3, 1, false), Row::new(7, 1));
+        for (node, strength) in [(1, Strength::Share), (0, held)] {
+            let wish = world.want(node, 0, row, strength);
+            assert!(world.gets(node, 0, wish));
+        }
+        assert_eq!(world.updates(0, 1, 1), None);
+        assert_eq!(world.manager(0).possible_sleepers(1), []);
+    }
+}
+
+#[test]
 fn a_check_waits_only_for_who_changes_its_row() {
     use Purpose::{Change, Check, Hold};
     let row = Row::new(7, 1);

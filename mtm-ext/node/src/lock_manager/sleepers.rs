@@ -4,17 +4,20 @@
 //! Those of other nodes who want the row wait for the sleeper, and so for that transaction. If it stood behind them, that would
 //! be a deadlock which one server does not know. So it has the row together with the sleeper, and asks as one who has it.
 
-use super::{LockManager, Purpose, Request, Strength};
+use super::{LockManager, Purpose, Request, Strength, Wanted};
 
 impl LockManager<'_> {
-    /// Other processes of this node that have more of the row for which the one at `at` waits, and how much.
+    /// Other processes of this node that are in the way of the one at `at`, and how much of its row they have. None unless
+    /// all nodes have said that it only stands in line: a holder there might come to wait for the shared lock.
     fn local_holders(&self, at: usize) -> impl Iterator<Item = (usize, Strength)> {
+        let stands_in_line =
+            |one: &Wanted| one.missing.difference(one.busy).is_empty() && one.behind().is_none();
+        let request = self.places[at].wanted.filter(stands_in_line).map(|one| one.request);
         // Lockers of tables have a line of their own, and a check waits for holders only.
-        let request =
-            self.request(at).filter(|one| !one.row.is_whole() && one.purpose > Purpose::Check);
+        let request = request.filter(|one| !one.row.is_whole() && one.purpose > Purpose::Check);
         request.into_iter().flat_map(move |request| {
             self.locks_on(request.row)
-                .filter(move |lock| lock.purpose > Purpose::Check && lock.row.covers(request.row))
+                .filter(move |lock| lock.keeps_waiting(&request) && lock.row.covers(request.row))
                 .map(move |lock| (lock.place as usize, lock.strength.min(request.strength)))
                 .filter(move |(_, strength)| Some(*strength) > request.has)
         })

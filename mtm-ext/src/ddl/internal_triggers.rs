@@ -113,8 +113,13 @@ unsafe fn named(
             }
             NodeTag::T_RenameStmt => {
                 let rename = stmt.cast::<pg_sys::RenameStmt>();
-                ((*rename).renameType == ObjectType::OBJECT_TRIGGER)
-                    .then(|| ((*rename).relation.cast_const(), vec![&raw mut (*rename).subname]))
+                // The new name may be the old one.
+                ((*rename).renameType == ObjectType::OBJECT_TRIGGER).then(|| {
+                    (
+                        (*rename).relation.cast_const(),
+                        vec![&raw mut (*rename).subname, &raw mut (*rename).newname],
+                    )
+                })
             }
             NodeTag::T_AlterObjectDependsStmt => {
                 let depends = &*stmt.cast::<pg_sys::AlterObjectDependsStmt>();

@@ -299,6 +299,11 @@ fn one_trigger_of_a_constraint_by_its_name(a: &Arena) -> Result<()> {
     ensure!(a.on(3)?.refused("INSERT INTO i_named_c VALUES (1, 9, NULL)")?.state == "23503");
     say(3, "two_fkey", "check_ins", "ALTER TABLE %2$s ENABLE TRIGGER %1$I")?;
     say(2, "one_fkey", "noaction_del", "ALTER TRIGGER %I ON %s RENAME TO mine")?;
+    say(3, "two_fkey", "check_upd", "ALTER TRIGGER %I ON %s RENAME TO %1$I")?;
+    a.expect(
+        &format!("SELECT count(*) {triggers} AND tgname NOT LIKE '%ConstraintTrigger%'"),
+        "1",
+    )?;
     say(2, "id_key", "recheck", "COMMENT ON TRIGGER %I ON %s IS 'said'")?;
     a.expect(
         &changed,

@@ -1,12 +1,13 @@
-//! ALTER COLUMN ... USING with a temporary function or type. Peers get the converted rows and never evaluate the
+//! ALTER COLUMN ... USING that may need something temporary. Peers get the converted rows and never evaluate the
 //! expression, but they have to understand it: so they get another one.
 
 use super::permission_checks::{Right, locked};
+use super::retry_without_functions::{Kind, kind};
 use super::trusted_constraints::has_own_rows;
 use super::{constants, temporary_dependencies};
 use crate::pg::compat::expression_tree_walker;
 use crate::pg::lockwait::Object;
-use crate::pg::parse::{bytes, c_text, elements, look_up, parse_one, tag};
+use crate::pg::parse::{Quiet, bytes, c_text, elements, look_up, parse_one, tag};
 use crate::pg::{catalog, inheritance};
 use crate::report;
 use core::ffi::c_void;
@@ -34,16 +35,34 @@ pub(super) unsafe fn replaced(stmt: *const pg_sys::AlterTableStmt, text: &[u8]) 
             return None;
         }
         let table = locked((*stmt).relation, pg_sys::AccessExclusiveLock as i32, Right::Alter);
-        let needy = |one: Option<_>| one.filter(|column| needs_temporary(table, *column));
-        let columns: Vec<_> = columns.into_iter().map(needy).collect();
+        let named: Vec<_> =
+            columns.iter().map(|one| one.map_or(Vec::new(), |one| named_by(table, one))).collect();
+        let is_temporary =
+            |(class, oid): &Object| temporary_dependencies::is_temporary(*class, *oid);
+        // Planning calls some of these and reads the text of others, and they may look for a temporary table.
+        let is_users = |(class, oid): &Object| {
+            *class == pg_sys::ProcedureRelationId && kind(*oid) != Kind::Server
+        };
+        let is_needy =
+            |named: &Vec<Object>| named.iter().any(|one| is_temporary(one) || is_users(one));
+        let columns: Vec<_> = columns
+            .into_iter()
+            .zip(&named)
+            .map(|(one, named)| one.filter(|_| is_needy(named)))
+            .collect();
         if columns.iter().all(Option::is_none) {
             return None;
         }
-        if inheritance::with_attached(table).into_iter().any(has_own_rows) {
-            refuse("Each node converts its own rows of an unlogged or local table.");
+        let new = match inheritance::with_attached(table).into_iter().any(has_own_rows) {
+            true => Err("Each node converts its own rows of an unlogged or local table."),
+            false => with_stand_ins(text, &columns)
+                .filter(|new| is_same_otherwise(stmt, new))
+                .ok_or("It was not found where the expression ends."),
+        };
+        match new {
+            Err(why) if named.iter().flatten().any(is_temporary) => refuse(why),
+            new => new.ok(),
         }
-        let new = with_stand_ins(text, &columns).filter(|new| is_same_otherwise(stmt, new));
-        Some(new.unwrap_or_else(|| refuse("It was not found where the expression ends.")))
     }
 }
 
@@ -60,9 +79,13 @@ unsafe fn conversions(stmt: *const pg_sys::AlterTableStmt) -> Vec<Option<*mut pg
     }
 }
 
+/// The objects that a column's USING names, but for the server's own.
+///
 /// # Safety
 /// The relation is locked, and the column is one of [`conversions`].
-unsafe fn needs_temporary(table: Oid, column: *mut pg_sys::ColumnDef) -> bool {
+unsafe fn named_by(table: Oid, column: *mut pg_sys::ColumnDef) -> Vec<Object> {
+    // The statement itself will say what there is to say.
+    let _quiet = Quiet::begin();
     let mut named: Vec<Object> = Vec::new();
     // SAFETY: the caller's promise; a copy is analysed, as the server does it.
     unsafe {
@@ -73,19 +96,19 @@ unsafe fn needs_temporary(table: Oid, column: *mut pg_sys::ColumnDef) -> bool {
             pg_sys::addRangeTableEntryForRelation(state, relation, read, null_mut(), false, true);
         pg_sys::addNSItemToQuery(state, item, false, true, true);
         let copy = pg_sys::copyObjectImpl((*column).raw_default.cast()).cast();
-        let kind = pg_sys::ParseExprKind::EXPR_KIND_ALTER_COL_TRANSFORM;
-        visit(pg_sys::transformExpr(state, copy, kind), (&raw mut named).cast());
+        let place = pg_sys::ParseExprKind::EXPR_KIND_ALTER_COL_TRANSFORM;
+        visit(pg_sys::transformExpr(state, copy, place), (&raw mut named).cast());
         pg_sys::free_parsestate(state);
         pg_sys::relation_close(relation, unlocked);
     }
     named.retain(|(_, oid)| oid.to_u32() >= pg_sys::FirstNormalObjectId);
-    named.into_iter().any(|(class, oid)| temporary_dependencies::is_temporary(class, oid))
+    named
 }
 
 /// Notes the functions, types and other objects that an expression names.
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn visit(node: *mut pg_sys::Node, named: *mut c_void) -> bool {
-    // SAFETY: null or a node of an analysed expression, read as what its tag says, and the list of `needs_temporary`.
+    // SAFETY: null or a node of an analysed expression, read as what its tag says, and the list of `named_by`.
     unsafe {
         let all = &mut *named.cast::<Vec<Object>>();
         match tag(node) {
@@ -93,8 +116,19 @@ unsafe extern "C-unwind" fn visit(node: *mut pg_sys::Node, named: *mut c_void) -
             NodeTag::T_List | NodeTag::T_CaseWhen => {}
             _ => all.push((pg_sys::TypeRelationId, pg_sys::exprType(node))),
         }
-        if tag(node) == NodeTag::T_Const {
-            constants::collect_from(&*node.cast(), all);
+        match tag(node) {
+            NodeTag::T_Const => constants::collect_from(&*node.cast(), all),
+            NodeTag::T_CollateExpr => {
+                all.push((pg_sys::CollationRelationId, pg_sys::exprCollation(node)))
+            }
+            NodeTag::T_OpExpr => {
+                all.push((pg_sys::OperatorRelationId, (*node.cast::<pg_sys::OpExpr>()).opno))
+            }
+            NodeTag::T_ScalarArrayOpExpr => all.push((
+                pg_sys::OperatorRelationId,
+                (*node.cast::<pg_sys::ScalarArrayOpExpr>()).opno,
+            )),
+            _ => {}
         }
         pg_sys::check_functions_in_node(node, Some(note_function), named);
         expression_tree_walker(node, visit, named)

@@ -74,13 +74,13 @@ pub(crate) unsafe fn parse_one(text: &CStr) -> Option<*mut pg_sys::RawStmt> {
 }
 
 /// While it lives, the server says nothing that is less than an error.
-struct Quiet {
+pub(crate) struct Quiet {
     client: core::ffi::c_int,
     log: core::ffi::c_int,
 }
 
 impl Quiet {
-    fn begin() -> Self {
+    pub(crate) fn begin() -> Self {
         // SAFETY: variables of this process; an error unwinds through `drop`.
         unsafe {
             let before =

@@ -265,7 +265,9 @@ fn conversions_by_temporary_objects(a: &Arena) -> Result<()> {
     session.run(
         "CREATE FUNCTION pg_temp.listed(jsonb) RETURNS int[] LANGUAGE sql
            AS 'SELECT array_agg(e::int) FROM jsonb_array_elements_text($1) e';
-         CREATE TYPE pg_temp.letter AS ENUM ('a'); CREATE TEMP SEQUENCE counted START 7",
+         CREATE TYPE pg_temp.letter AS ENUM ('a'); CREATE TEMP SEQUENCE counted START 7;
+         CREATE COLLATION pg_temp.plain FROM \"C\"; CREATE TEMP TABLE map AS SELECT 7 AS old, 8 AS new;
+         CREATE FUNCTION n_mapped(bigint) RETURNS int LANGUAGE sql AS 'SELECT new FROM map WHERE old = $1'",
     )?;
     for (commands, row) in [
         (
@@ -279,18 +281,26 @@ fn conversions_by_temporary_objects(a: &Arena) -> Result<()> {
         ("ALTER n TYPE bigint USING nextval('counted')", "1 2 3 4,a;,7"),
         // No rewrite, and nothing temporary.
         ("ALTER n TYPE bigint USING n::bigint", "1 2 3 4,a;,7"),
+        (
+            "ALTER n TYPE int USING n_mapped(n), ALTER k TYPE text USING upper(k COLLATE pg_temp.plain)",
+            "1 2 3 4,A;,8",
+        ),
     ] {
         let sql = format!("ALTER TABLE n_converted {commands}");
         session.run(&sql).map_err(|error| anyhow::anyhow!("{sql}: {error}"))?;
         let found = a.same("SELECT array_to_string(tags, ' '), k, n FROM n_converted")?;
         ensure!(found == row, "{sql}: {found}");
     }
+    // Other nodes convert their own rows with a function that they have.
+    a.run(3, "INSERT INTO n_unconverted VALUES ('1'); CREATE FUNCTION n_wrapped(jsonb) RETURNS jsonb RETURN jsonb_build_array($1)")?;
+    session.run("ALTER TABLE n_unconverted ALTER tags TYPE jsonb USING n_wrapped(tags)")?;
+    ensure!(a.ask(3, "TABLE n_unconverted")? == "[1]");
     if a.cluster.kind == Kind::Multimaster {
         let sql = "ALTER TABLE n_unconverted ALTER tags TYPE int[] USING pg_temp.listed(tags)";
         let error = session.refused(sql)?;
         ensure!(error.state == "0A000", "{error}");
     }
-    a.run(3, "DROP TABLE n_converted, n_unconverted").map(drop)
+    a.run(3, "DROP TABLE n_converted, n_unconverted; DROP FUNCTION n_mapped, n_wrapped").map(drop)
 }
 
 fn truncate_with_partitioned_references(a: &Arena) -> Result<()> {

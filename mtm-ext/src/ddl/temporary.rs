@@ -371,12 +371,16 @@ unsafe fn dropped(stmt: *mut pg_sys::DropStmt) -> Temporary {
 unsafe fn granted(stmt: *mut pg_sys::GrantStmt) -> Temporary {
     // SAFETY: a valid GrantStmt.
     let (target, kind, list) = unsafe { ((*stmt).targtype, (*stmt).objtype, (*stmt).objects) };
-    if target != pg_sys::GrantTargetType::ACL_TARGET_OBJECT {
+    let in_schemas = target == pg_sys::GrantTargetType::ACL_TARGET_ALL_IN_SCHEMA;
+    if target != pg_sys::GrantTargetType::ACL_TARGET_OBJECT && !in_schemas {
         return Temporary::Nothing;
     }
-    // SAFETY: relations are RangeVars, other objects with schemas lists of names or functions.
+    // SAFETY: relations are RangeVars, schemas names, other objects with schemas lists of names or functions.
     let is_temporary = |one: *mut pg_sys::Node| unsafe {
         match tag(one) {
+            _ if in_schemas => pg_sys::isAnyTempNamespace(pg_sys::LookupNamespaceNoError(
+                (*one.cast::<pg_sys::String>()).sval,
+            )),
             NodeTag::T_RangeVar => existing(one.cast()),
             _ => object(kind, one),
         }
@@ -389,7 +393,8 @@ unsafe fn granted(stmt: *mut pg_sys::GrantStmt) -> Temporary {
         Temporary::Nothing
     } else if permanent.is_empty() {
         Temporary::Everything
-    } else if matches!(kind, ObjectType::OBJECT_TABLE | ObjectType::OBJECT_SEQUENCE) {
+    } else if !in_schemas && matches!(kind, ObjectType::OBJECT_TABLE | ObjectType::OBJECT_SEQUENCE)
+    {
         // SAFETY: relations of a valid GrantStmt.
         Temporary::Without(unsafe { grant::text(stmt, &grant::relation_names(&permanent)) })
     } else {

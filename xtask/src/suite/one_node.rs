@@ -247,6 +247,8 @@ fn mixtures_of_temporary_and_permanent(a: &Arena) -> Result<()> {
     session.run("GRANT SELECT (id), UPDATE (id, v) ON n_mine, n_both TO n_both_role, PUBLIC")?;
     let may = "SELECT has_column_privilege('n_both_role', 'n_both', 'v', 'UPDATE'), has_column_privilege('n_both_role', 'n_both', 'v', 'SELECT')";
     a.expect(may, "t,f")?;
+    session.run("GRANT DELETE ON ALL TABLES IN SCHEMA pg_temp TO n_both_role")?;
+    ensure!(session.one("SELECT has_table_privilege('n_both_role', 'n_mine', 'DELETE')")? == "t");
     session.run("REVOKE ALL ON n_both, n_mine FROM n_both_role, PUBLIC")?;
     session.run("DROP TABLE n_mine, n_both; DROP ROLE n_both_role")?;
     a.expect("SELECT to_regclass('n_both') IS NULL", "t")

@@ -8,10 +8,11 @@ use super::{constants, temporary_dependencies};
 use crate::pg::compat::expression_tree_walker;
 use crate::pg::lockwait::Object;
 use crate::pg::parse::{Quiet, bytes, c_text, elements, look_up, parse_one, tag};
-use crate::pg::{catalog, inheritance};
+use crate::pg::{catalog, inheritance, session};
 use crate::report;
 use core::ffi::c_void;
 use core::ptr::null_mut;
+use mtm_node::protocol::Protocol;
 use mtm_node::sql::behind_using;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag, Oid};
@@ -35,33 +36,74 @@ pub(super) unsafe fn replaced(stmt: *const pg_sys::AlterTableStmt, text: &[u8]) 
             return None;
         }
         let table = locked((*stmt).relation, pg_sys::AccessExclusiveLock as i32, Right::Alter);
-        let named: Vec<_> =
-            columns.iter().map(|one| one.map_or(Vec::new(), |one| named_by(table, one))).collect();
-        let is_temporary =
-            |(class, oid): &Object| temporary_dependencies::is_temporary(*class, *oid);
-        // Planning calls some of these and reads the text of others, and they may look for a temporary table.
-        let is_users = |(class, oid): &Object| {
-            *class == pg_sys::ProcedureRelationId && kind(*oid) != Kind::Server
-        };
-        let is_needy =
-            |named: &Vec<Object>| named.iter().any(|one| is_temporary(one) || is_users(one));
-        let columns: Vec<_> = columns
-            .into_iter()
-            .zip(&named)
-            .map(|(one, named)| one.filter(|_| is_needy(named)))
-            .collect();
-        if columns.iter().all(Option::is_none) {
-            return None;
-        }
-        let new = match inheritance::with_attached(table).into_iter().any(has_own_rows) {
-            true => Err("Each node converts its own rows of an unlogged or local table."),
-            false => with_stand_ins(text, &columns)
-                .filter(|new| is_same_otherwise(stmt, new))
-                .ok_or("It was not found where the expression ends."),
-        };
-        match new {
-            Err(why) if named.iter().flatten().any(is_temporary) => refuse(why),
-            new => new.ok(),
+        // The statement itself will say what there is to say.
+        let quiet = Quiet::begin();
+        let needy = |column: Option<_>| column.filter(|column| gets_stand_in(table, *column));
+        let columns: Vec<_> = columns.into_iter().map(needy).collect();
+        drop(quiet);
+        columns.iter().any(Option::is_some).then(|| {
+            let new = with_stand_ins(text, &columns).filter(|new| is_same_otherwise(stmt, new));
+            new.unwrap_or_else(|| refuse("It was not found where the expression ends."))
+        })
+    }
+}
+
+/// An ERROR if it must have one, and cannot.
+///
+/// # Safety
+/// The relation is locked, and the column is one of [`conversions`].
+unsafe fn gets_stand_in(table: Oid, column: *mut pg_sys::ColumnDef) -> bool {
+    let mut named: Vec<Object> = Vec::new();
+    // SAFETY: the caller's promise.
+    let using = unsafe { analysed(table, (*column).raw_default) };
+    // SAFETY: an analysed expression, and the list that `visit` takes.
+    unsafe { visit(using, (&raw mut named).cast()) };
+    named.retain(|(_, oid)| oid.to_u32() >= pg_sys::FirstNormalObjectId);
+    let must = named.iter().any(|(class, oid)| temporary_dependencies::is_temporary(*class, *oid));
+    // Planning calls some of these and reads the text of others, and they may look for a temporary table.
+    let is_users =
+        |(class, oid): &Object| *class == pg_sys::ProcedureRelationId && kind(*oid) != Kind::Server;
+    if !must && !named.iter().any(is_users) {
+        return false;
+    }
+    let obstacle = if !session::writes(Protocol::THIRD) {
+        "A node runs an older release."
+    } else if inheritance::with_attached(table).into_iter().any(has_own_rows) {
+        "Each node converts its own rows of an unlogged or local table."
+    // SAFETY: as above.
+    } else if unsafe { may_keep_values(using) } {
+        "It may change no value, and then no rows are sent."
+    } else {
+        return true;
+    };
+    if must { refuse(obstacle) } else { false }
+}
+
+/// Whether the server may find that it need not rewrite the table. A peer with the stand-in would, and wait for rows in vain.
+///
+/// # Safety
+/// An analysed expression, which may be changed.
+unsafe fn may_keep_values(using: *mut pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise; each arm reads the node as what its tag says.
+    unsafe {
+        let mut node: *mut pg_sys::Node = pg_sys::expression_planner(using.cast()).cast();
+        loop {
+            node = match tag(node) {
+                // A cast to the new type may yet take a field of a row.
+                NodeTag::T_Var | NodeTag::T_RowExpr => return true,
+                NodeTag::T_RelabelType => (*node.cast::<pg_sys::RelabelType>()).arg.cast(),
+                NodeTag::T_CoerceToDomain => (*node.cast::<pg_sys::CoerceToDomain>()).arg.cast(),
+                NodeTag::T_ArrayCoerceExpr => (*node.cast::<pg_sys::ArrayCoerceExpr>()).arg.cast(),
+                NodeTag::T_FuncExpr => {
+                    let call = &*node.cast::<pg_sys::FuncExpr>();
+                    let casts = [pg_sys::F_TIMESTAMP_TIMESTAMPTZ, pg_sys::F_TIMESTAMPTZ_TIMESTAMP];
+                    match elements(call.args)[..] {
+                        [time] if casts.contains(&call.funcid.to_u32()) => time,
+                        _ => return false,
+                    }
+                }
+                _ => return false,
+            };
         }
     }
 }
@@ -79,36 +121,33 @@ unsafe fn conversions(stmt: *const pg_sys::AlterTableStmt) -> Vec<Option<*mut pg
     }
 }
 
-/// The objects that a column's USING names, but for the server's own.
+/// A copy of what follows USING, as the server reads it.
 ///
 /// # Safety
-/// The relation is locked, and the column is one of [`conversions`].
-unsafe fn named_by(table: Oid, column: *mut pg_sys::ColumnDef) -> Vec<Object> {
-    // The statement itself will say what there is to say.
-    let _quiet = Quiet::begin();
-    let mut named: Vec<Object> = Vec::new();
-    // SAFETY: the caller's promise; a copy is analysed, as the server does it.
+/// The relation is locked, and the expression is the parser's.
+unsafe fn analysed(table: Oid, using: *mut pg_sys::Node) -> *mut pg_sys::Node {
+    let (unlocked, read) = (pg_sys::NoLock as i32, pg_sys::AccessShareLock as i32);
+    // SAFETY: the caller's promise; what is opened here is closed here.
     unsafe {
-        let (unlocked, read) = (pg_sys::NoLock as i32, pg_sys::AccessShareLock as i32);
         let relation = pg_sys::relation_open(table, unlocked);
         let state = pg_sys::make_parsestate(null_mut());
         let item =
             pg_sys::addRangeTableEntryForRelation(state, relation, read, null_mut(), false, true);
         pg_sys::addNSItemToQuery(state, item, false, true, true);
-        let copy = pg_sys::copyObjectImpl((*column).raw_default.cast()).cast();
-        let place = pg_sys::ParseExprKind::EXPR_KIND_ALTER_COL_TRANSFORM;
-        visit(pg_sys::transformExpr(state, copy, place), (&raw mut named).cast());
+        let copy = pg_sys::copyObjectImpl(using.cast()).cast();
+        let kind = pg_sys::ParseExprKind::EXPR_KIND_ALTER_COL_TRANSFORM;
+        let using = pg_sys::transformExpr(state, copy, kind);
+        pg_sys::assign_expr_collations(state, using);
         pg_sys::free_parsestate(state);
         pg_sys::relation_close(relation, unlocked);
+        using
     }
-    named.retain(|(_, oid)| oid.to_u32() >= pg_sys::FirstNormalObjectId);
-    named
 }
 
 /// Notes the functions, types and other objects that an expression names.
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn visit(node: *mut pg_sys::Node, named: *mut c_void) -> bool {
-    // SAFETY: null or a node of an analysed expression, read as what its tag says, and the list of `named_by`.
+    // SAFETY: null or a node of an analysed expression, read as what its tag says, and the list of `gets_stand_in`.
     unsafe {
         let all = &mut *named.cast::<Vec<Object>>();
         match tag(node) {

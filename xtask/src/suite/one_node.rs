@@ -269,6 +269,7 @@ fn conversions_by_temporary_objects(a: &Arena) -> Result<()> {
            AS 'SELECT array_agg(e::int) FROM jsonb_array_elements_text($1) e';
          CREATE TYPE pg_temp.letter AS ENUM ('a'); CREATE TEMP SEQUENCE counted START 7;
          CREATE COLLATION pg_temp.plain FROM \"C\"; CREATE TEMP TABLE map AS SELECT 7 AS old, 8 AS new;
+         CREATE FUNCTION n_same(int) RETURNS int RETURN $1;
          CREATE FUNCTION n_mapped(bigint) RETURNS int LANGUAGE sql AS 'SELECT new FROM map WHERE old = $1'",
     )?;
     for (commands, row) in [
@@ -287,6 +288,8 @@ fn conversions_by_temporary_objects(a: &Arena) -> Result<()> {
             "ALTER n TYPE int USING n_mapped(n), ALTER k TYPE text USING upper(k COLLATE pg_temp.plain)",
             "1 2 3 4,A;,8",
         ),
+        // The planner sees through it: no rewrite.
+        ("ALTER n TYPE int USING n_same(n)", "1 2 3 4,A;,8"),
     ] {
         let sql = format!("ALTER TABLE n_converted {commands}");
         session.run(&sql).map_err(|error| anyhow::anyhow!("{sql}: {error}"))?;
@@ -302,7 +305,8 @@ fn conversions_by_temporary_objects(a: &Arena) -> Result<()> {
         let error = session.refused(sql)?;
         ensure!(error.state == "0A000", "{error}");
     }
-    a.run(3, "DROP TABLE n_converted, n_unconverted; DROP FUNCTION n_mapped, n_wrapped").map(drop)
+    a.run(3, "DROP TABLE n_converted, n_unconverted; DROP FUNCTION n_mapped, n_same, n_wrapped")
+        .map(drop)
 }
 
 fn truncate_with_partitioned_references(a: &Arena) -> Result<()> {

@@ -199,6 +199,8 @@ struct Waiting {
     request: Request,
     /// When it was made or repeated last.
     at: Instant,
+    /// What it was told of the row's holders.
+    held: Option<Strength>,
 }
 
 /// What there is beside the places.
@@ -486,8 +488,13 @@ impl LockManager<'_> {
 
     fn answer_waiting(&mut self, mut answer: impl FnMut(NodeId, LockMessage)) {
         for at in 0..MOST_WAITING {
-            let Some(Waiting { request, .. }) = self.shared.waiting[at] else { continue };
-            if !self.is_taken(&request) {
+            let Some(waiting @ Waiting { request, .. }) = self.shared.waiting[at] else { continue };
+            let held = self.held(&request);
+            if held.is_some() && held < waiting.held {
+                // Those who go with the remaining holders may pass it now.
+                self.shared.waiting[at] = Some(Waiting { held, ..waiting });
+                answer(request.ticket.node, LockMessage::Busy(request.ticket, held));
+            } else if held.is_none() && self.earlier(&request).next().is_none() {
                 self.shared.waiting[at] = None;
                 self.shared.n_waiting -= 1;
                 // The table is given away with the answer to a new request only: there it is certain that
@@ -545,8 +552,9 @@ impl LockManager<'_> {
         self.shared.active.iter().for_each(|at| self.places[at].loans.asked(&request));
         let passed = self.let_pass(&request);
         if self.is_taken(&request) {
-            self.remember(request, now);
-            send(LockMessage::Busy(ticket, self.held(&request)));
+            let held = self.held(&request);
+            self.remember(Waiting { request, at: now, held });
+            send(LockMessage::Busy(ticket, held));
         } else {
             send(self.grant(&request, now));
         }
@@ -599,12 +607,12 @@ impl LockManager<'_> {
         except
     }
 
-    fn remember(&mut self, request: Request, now: Instant) {
-        let mut free = None;
+    fn remember(&mut self, new: Waiting) {
+        let (Waiting { request, at: now, .. }, mut free) = (new, None);
         for (at, slot) in self.shared.waiting.iter_mut().enumerate() {
             match slot {
                 Some(waiting) if waiting.request.ticket == request.ticket => {
-                    waiting.at = now;
+                    *waiting = new;
                     return;
                 }
                 // A process waits for one row at a time.
@@ -624,7 +632,7 @@ impl LockManager<'_> {
             }
         }
         if let Some(free) = free {
-            self.shared.waiting[free] = Some(Waiting { request, at: now });
+            self.shared.waiting[free] = Some(new);
             self.shared.n_waiting += 1;
         }
     }
@@ -668,6 +676,25 @@ impl LockManager<'_> {
             }
         }
         done.then_some(at)
+    }
+
+    /// After [`Self::answered`]: lets those pass who wait for this request, and go with the holders that are left. They would
+    /// otherwise wait until they ask again. Returns the same as [`Self::asked`].
+    pub fn reconsider(
+        &mut self,
+        ticket: Ticket,
+        answer: impl FnMut(NodeId, LockMessage),
+    ) -> Vec<usize> {
+        let wanted = self.places.get(ticket.place as usize).and_then(|place| place.wanted);
+        let Some(wanted) = wanted.filter(|one| one.behind().is_some()) else { return Vec::new() };
+        let waiting = self.shared.waiting.iter().flatten().take(self.shared.n_waiting as usize);
+        let mut waiting = waiting.map(|one| one.request);
+        let Some(passes) = waiting.find(|other| wanted.is_passed_by(other)) else {
+            return Vec::new();
+        };
+        let passed = self.let_pass(&passes);
+        self.answer_waiting(answer);
+        passed
     }
 
     /// The process at `at` has waited for long: what its node asks the others, to find a deadlock.

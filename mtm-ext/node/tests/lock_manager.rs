@@ -164,16 +164,21 @@ impl World {
                 for answer in answers {
                     self.send(to, NodeSet::only(from), answer);
                 }
-                for at in passed {
-                    self.passed += 1;
-                    if let Doing::Waits { ask, .. } = &mut self.nodes[to].clients[at].doing {
-                        *ask = self.now;
-                    }
-                }
+                self.wake(to, passed);
             }
-            LockMessage::Granted { .. } | LockMessage::Lent { .. } | LockMessage::Busy(..) => {
+            LockMessage::Granted { ticket, .. }
+            | LockMessage::Lent { ticket, .. }
+            | LockMessage::Busy(ticket, _) => {
                 self.loans += u32::from(matches!(message, LockMessage::Lent { .. }));
                 let _ = self.manager(to).answered(from, &message);
+                let mut answers = vec![];
+                let passed = self
+                    .manager(to)
+                    .reconsider(ticket, |node, answer| answers.push((node, answer)));
+                for (node, answer) in answers {
+                    self.send(to, NodeSet::only(node), answer);
+                }
+                self.wake(to, passed);
             }
             LockMessage::Chase(search, request) => {
                 let blockers: Vec<_> = self.manager(to).followed(&request);
@@ -187,6 +192,16 @@ impl World {
                 }
             }
             _ => panic!("nobody commits or locks tables here: {message:?}"),
+        }
+    }
+
+    /// Those who were passed ask with their new tickets.
+    fn wake(&mut self, node: usize, passed: Vec<usize>) {
+        for at in passed {
+            self.passed += 1;
+            if let Doing::Waits { ask, .. } = &mut self.nodes[node].clients[at].doing {
+                *ask = self.now;
+            }
         }
     }
 
@@ -665,8 +680,11 @@ fn who_goes_with_the_last_holder_passes_when_a_stronger_one_has_ended() {
         let updates = world.want(2, 0, row, Strength::NoKeyUpdate);
         assert!(!world.gets(2, 0, updates));
         world.release(stronger, 1);
-        // Both ask again.
-        assert!(!world.gets(1, 0, deletes) && world.gets(2, 0, updates));
+        while let Some((_, from, to, message)) = world.messages.pop() {
+            world.deliver(from, to.index(), message);
+        }
+        // Neither has had to ask again.
+        assert!(!world.gets(1, 0, Wish::Has) && world.gets(2, 0, Wish::Has));
     }
 }
 

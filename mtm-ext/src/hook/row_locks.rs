@@ -283,6 +283,14 @@ fn handle(from: NodeId, message: LockMessage) {
             if let Some(at) = shmem::row_locks(|locks| locks.answered(from, &message)) {
                 proc::wake(at as proc::ProcNo);
             }
+            if let LockMessage::Granted { ticket, .. } | LockMessage::Busy(ticket, _) = message {
+                let mut answers = Vec::new();
+                let passed = shmem::row_locks(|locks| {
+                    locks.reconsider(ticket, |node, answer| answers.push((node, answer)))
+                });
+                answers.into_iter().for_each(|(node, answer)| send(NodeSet::only(node), answer));
+                passed.into_iter().for_each(|at| proc::wake(at as proc::ProcNo));
+            }
         }
         LockMessage::Chase(search, request) => {
             deadlocks::follow_each(shmem::row_locks(|locks| locks.chased(search, &request)));

@@ -33,7 +33,9 @@ pub fn behind_using(sql: &[u8], escapes: bool) -> Option<Vec<Option<Range<usize>
             b',' if depth == 0 => all.push(start.take().map(|start| start..at)),
             _ if length == 1 && is_inside(byte) => {
                 length = sql[at..].iter().take_while(|byte| is_inside(byte)).count();
-                if depth == 0 && sql[at..at + length].eq_ignore_ascii_case(b"using") {
+                // Behind a dot it is a name.
+                let is_keyword = depth == 0 && !sql[..at].ends_with(b".");
+                if is_keyword && sql[at..at + length].eq_ignore_ascii_case(b"using") {
                     start = start.or(Some(at + length));
                 }
             }
@@ -156,7 +158,7 @@ mod tests {
 
     #[test]
     fn each_command_has_its_own_using() {
-        let sql = "ALTER TABLE \"using\" ADD housing int DEFAULT f(1, 2), /* using, */ ALTER a TYPE int[] Using(ARRAY[a, 1]) || ARRAY[2, 3],
+        let sql = "ALTER TABLE \"using\".using ADD housing int DEFAULT f(1, 2), /* using, */ ALTER a TYPE int[] Using(ARRAY[a, 1]) || ARRAY[2, 3],
                    ALTER b TYPE text USING $$,$$ || ', using' -- the end, using";
         let found = behind_using(sql.as_bytes(), false).unwrap();
         let found: Vec<_> = found.into_iter().map(|at| at.map(|at| &sql[at])).collect();

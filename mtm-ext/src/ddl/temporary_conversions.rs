@@ -10,7 +10,7 @@ use crate::pg::lockwait::Object;
 use crate::pg::parse::{Quiet, bytes, c_text, elements, look_up, parse_one, tag};
 use crate::pg::{catalog, inheritance, session};
 use crate::report;
-use core::ffi::c_void;
+use core::ffi::{c_char, c_void};
 use core::ptr::null_mut;
 use mtm_node::protocol::Protocol;
 use mtm_node::sql::behind_using;
@@ -20,6 +20,13 @@ use pgrx::pg_sys::{self, NodeTag, Oid};
 /// Fails when it is evaluated. A peer may have a child of the table that nobody else has, whose values NULL would wipe out.
 const STAND_IN: &[u8] =
     b"pg_catalog.current_setting('a temporary object of another node cannot convert these rows')";
+
+/// A command that gives a column a new type with USING.
+#[derive(Clone, Copy)]
+struct Conversion {
+    name: *const c_char,
+    column: *mut pg_sys::ColumnDef,
+}
 
 /// The statement's text without such expressions; `None` if it has none.
 ///
@@ -52,10 +59,10 @@ pub(super) unsafe fn replaced(stmt: *const pg_sys::AlterTableStmt, text: &[u8]) 
 ///
 /// # Safety
 /// The relation is locked, and the column is one of [`conversions`].
-unsafe fn gets_stand_in(table: Oid, column: *mut pg_sys::ColumnDef) -> bool {
+unsafe fn gets_stand_in(table: Oid, conversion: Conversion) -> bool {
     let mut named: Vec<Object> = Vec::new();
     // SAFETY: the caller's promise.
-    let using = unsafe { analysed(table, (*column).raw_default) };
+    let using = unsafe { analysed(table, (*conversion.column).raw_default) };
     // SAFETY: an analysed expression, and the list that `visit` takes.
     unsafe { visit(using, (&raw mut named).cast()) };
     named.retain(|(_, oid)| oid.to_u32() >= pg_sys::FirstNormalObjectId);
@@ -71,7 +78,7 @@ unsafe fn gets_stand_in(table: Oid, column: *mut pg_sys::ColumnDef) -> bool {
     } else if inheritance::with_attached(table).into_iter().any(has_own_rows) {
         "Each node converts its own rows of an unlogged or local table."
     // SAFETY: as above.
-    } else if unsafe { may_keep_values(using) } {
+    } else if unsafe { may_keep_values(table, conversion, using) } {
         "It may change no value, and then no rows are sent."
     } else {
         return true;
@@ -82,18 +89,31 @@ unsafe fn gets_stand_in(table: Oid, column: *mut pg_sys::ColumnDef) -> bool {
 /// Whether the server may find that it need not rewrite the table. A peer with the stand-in would, and wait for rows in vain.
 ///
 /// # Safety
-/// An analysed expression, which may be changed.
-unsafe fn may_keep_values(using: *mut pg_sys::Node) -> bool {
-    // SAFETY: the caller's promise; each arm reads the node as what its tag says.
+/// As [`gets_stand_in`]; `using` is its analysed expression.
+unsafe fn may_keep_values(table: Oid, conversion: Conversion, using: *mut pg_sys::Node) -> bool {
+    let (how, form) =
+        (pg_sys::CoercionContext::COERCION_ASSIGNMENT, pg_sys::CoercionForm::COERCE_IMPLICIT_CAST);
+    // SAFETY: the caller's promise; each arm reads the node as what its tag says. What cannot be cast the server refuses.
     unsafe {
-        let mut node: *mut pg_sys::Node = pg_sys::expression_planner(using.cast()).cast();
+        let (mut to, mut modifier, from) = (pg_sys::InvalidOid, -1, pg_sys::exprType(using));
+        pg_sys::typenameTypeIdAndMod(
+            null_mut(),
+            (*conversion.column).typeName,
+            &raw mut to,
+            &raw mut modifier,
+        );
+        let cast =
+            pg_sys::coerce_to_target_type(null_mut(), using, from, to, modifier, how, form, -1);
+        pg_sys::assign_expr_collations(null_mut(), cast);
+        let mut node: *mut pg_sys::Node = pg_sys::expression_planner(cast.cast()).cast();
         loop {
             node = match tag(node) {
-                // A cast to the new type may yet take a field of a row.
-                NodeTag::T_Var | NodeTag::T_RowExpr => return true,
+                NodeTag::T_Var => {
+                    return (*node.cast::<pg_sys::Var>()).varattno
+                        == pg_sys::get_attnum(table, conversion.name);
+                }
                 NodeTag::T_RelabelType => (*node.cast::<pg_sys::RelabelType>()).arg.cast(),
                 NodeTag::T_CoerceToDomain => (*node.cast::<pg_sys::CoerceToDomain>()).arg.cast(),
-                NodeTag::T_ArrayCoerceExpr => (*node.cast::<pg_sys::ArrayCoerceExpr>()).arg.cast(),
                 NodeTag::T_FuncExpr => {
                     let call = &*node.cast::<pg_sys::FuncExpr>();
                     let casts = [pg_sys::F_TIMESTAMP_TIMESTAMPTZ, pg_sys::F_TIMESTAMPTZ_TIMESTAMP];
@@ -108,14 +128,15 @@ unsafe fn may_keep_values(using: *mut pg_sys::Node) -> bool {
     }
 }
 
-/// For each command the column's definition, if it gives it a new type with USING.
-unsafe fn conversions(stmt: *const pg_sys::AlterTableStmt) -> Vec<Option<*mut pg_sys::ColumnDef>> {
+/// Those of a statement, each at the place of its command.
+unsafe fn conversions(stmt: *const pg_sys::AlterTableStmt) -> Vec<Option<Conversion>> {
     // SAFETY: the parser's commands; a new type comes as a ColumnDef, its USING as a raw default.
     unsafe {
         let conversion = |command: *mut pg_sys::AlterTableCmd| {
             let is_one = (*command).subtype == pg_sys::AlterTableType::AT_AlterColumnType;
             let column = (*command).def.cast::<pg_sys::ColumnDef>();
-            (is_one && !(*column).raw_default.is_null()).then_some(column)
+            (is_one && !(*column).raw_default.is_null())
+                .then_some(Conversion { name: (*command).name, column })
         };
         elements((*stmt).cmds).into_iter().map(conversion).collect()
     }
@@ -183,22 +204,23 @@ unsafe extern "C-unwind" fn note_function(function: Oid, named: *mut c_void) -> 
 
 /// # Safety
 /// The columns are some of [`conversions`], each at its place.
-unsafe fn with_stand_ins(
-    text: &[u8],
-    columns: &[Option<*mut pg_sys::ColumnDef>],
-) -> Option<Vec<u8>> {
+unsafe fn with_stand_ins(text: &[u8], columns: &[Option<Conversion>]) -> Option<Vec<u8>> {
     // SAFETY: a variable of the session.
     let places = behind_using(text, unsafe { !pg_sys::standard_conforming_strings })?;
     let mut new = text.to_vec();
     // Later places first: those before them stay where they are.
     for (column, place) in columns.iter().zip(places).rev() {
-        let Some(column) = *column else { continue };
+        let Some(Conversion { column, .. }) = *column else { continue };
         // SAFETY: the caller's promise; the server's ERROR if there is no such type. The name is a copy.
         let name = unsafe {
             let of = pg_sys::typenameTypeId(null_mut(), (*column).typeName);
             bytes(pg_sys::format_type_be_qualified(of))
         };
-        new.splice(place?, [b" CAST(", STAND_IN, b" AS ", &name, b")"].concat());
+        new.splice(
+            place?,
+            [b" CASE WHEN CAST(", STAND_IN, b" AS boolean) THEN CAST(NULL AS ", &name, b") END"]
+                .concat(),
+        );
     }
     Some(new)
 }
@@ -210,7 +232,9 @@ unsafe fn is_same_otherwise(stmt: *const pg_sys::AlterTableStmt, text: &[u8]) ->
     unsafe {
         let Some(new) = parse_one(&text) else { return false };
         let both = [pg_sys::copyObjectImpl(stmt.cast()), (*new).stmt.cast()];
-        for column in both.into_iter().flat_map(|one| conversions(one.cast())).flatten() {
+        for Conversion { column, .. } in
+            both.into_iter().flat_map(|one| conversions(one.cast())).flatten()
+        {
             (*column).raw_default = null_mut();
         }
         pg_sys::equal(both[0], both[1])

@@ -296,6 +296,10 @@ fn conversions_by_temporary_objects(a: &Arena) -> Result<()> {
         let found = a.same("SELECT array_to_string(tags, ' '), k, n FROM n_converted")?;
         ensure!(found == row, "{sql}: {found}");
     }
+    a.run(1, "CREATE TYPE n_converted_pair AS (k text, n int)")?;
+    session
+        .run("ALTER TABLE n_converted ALTER k TYPE n_converted_pair USING ROW(k, n_mapped(7))")?;
+    a.expect("SELECT (k).* FROM n_converted", "A;,8")?;
     // Other nodes convert their own rows with a function that they have.
     a.run(3, "INSERT INTO n_unconverted VALUES ('1'); CREATE FUNCTION n_wrapped(jsonb) RETURNS jsonb RETURN jsonb_build_array($1)")?;
     session.run("ALTER TABLE n_unconverted ALTER tags TYPE jsonb USING n_wrapped(tags)")?;
@@ -305,7 +309,7 @@ fn conversions_by_temporary_objects(a: &Arena) -> Result<()> {
         let error = session.refused(sql)?;
         ensure!(error.state == "0A000", "{error}");
     }
-    a.run(3, "DROP TABLE n_converted, n_unconverted; DROP FUNCTION n_mapped, n_same, n_wrapped")
+    a.run(3, "DROP TABLE n_converted, n_unconverted; DROP FUNCTION n_mapped, n_same, n_wrapped; DROP TYPE n_converted_pair")
         .map(drop)
 }
 

@@ -116,6 +116,8 @@ struct Wanted {
     /// For each node its last word on how strongly the row is held there, and not only waited for. Holders come and go.
     held: [Option<Strength>; MAX_NODES as usize],
     searches: Searches,
+    /// Its ticket before anybody passed it. Searches go by that, or none would come round while it is passed all the time.
+    first: Ticket,
     /// Who took part in the cluster.
     others: NodeSet,
 }
@@ -124,7 +126,17 @@ impl Wanted {
     const fn new(request: Request, missing: NodeSet, others: NodeSet) -> Self {
         let (asked, busy, searches) = (NodeSet::EMPTY, NodeSet::EMPTY, Searches::NONE);
         let held = [None; MAX_NODES as usize];
-        Self { request, missing, asked, closed: 0, busy, held, searches, others }
+        Self {
+            request,
+            missing,
+            asked,
+            closed: 0,
+            busy,
+            held,
+            searches,
+            first: request.ticket,
+            others,
+        }
     }
 
     /// The strongest way in which somebody has the row for whom it still waits.
@@ -519,7 +531,13 @@ impl LockManager<'_> {
         let mut passed: Vec<Wanted> =
             self.wishes().filter(|wanted| wanted.is_passed_by(request)).copied().collect();
         passed.sort_unstable_by_key(|wanted| wanted.request.ticket);
-        passed.into_iter().map(|wanted| self.renew(wanted.request, wanted.others)).collect()
+        let renew = |old: Wanted| {
+            let at = self.renew(old.request, old.others);
+            let new = &mut self.places[at].wanted;
+            *new = new.map(|new| Wanted { searches: old.searches, first: old.first, ..new });
+            at
+        };
+        passed.into_iter().map(renew).collect()
     }
 
     /// Gives a request of this node a new ticket, for which nobody has answered. Returns its place.
@@ -700,7 +718,7 @@ impl LockManager<'_> {
     /// The process at `at` has waited for long: what its node asks the others, to find a deadlock.
     pub fn search(&mut self, at: usize) -> Option<(NodeSet, LockMessage)> {
         let wanted = self.places.get_mut(at)?.wanted.as_mut()?;
-        let search = wanted.searches.begin(wanted.request.ticket);
+        let search = wanted.searches.begin(wanted.first);
         Some((wanted.missing, LockMessage::Chase(search, wanted.request)))
     }
 
@@ -730,7 +748,7 @@ impl LockManager<'_> {
         if search.is_in_line_for(wanted.request.ticket) {
             return self.leave_line(at);
         }
-        match wanted.searches.pass(wanted.request.ticket, search) {
+        match wanted.searches.pass(wanted.first, search) {
             Passed::Deadlock => Found::Deadlock,
             Passed::Enough => Found::Enough,
             Passed::On(search) => {

@@ -3,7 +3,7 @@
 use mtm_core::{Instant, NodeId, NodeSet, Rng};
 use mtm_node::lock_manager::{
     ASK_AGAIN_US, Found, Lock, LockManager, LockMessage, Place, Purpose, RESERVED, Request, Row,
-    Shared, Span, Standing, Strength, Wish,
+    Shared, Span, Standing, Strength, Ticket, Wish,
 };
 
 const PLACES: usize = 4;
@@ -686,6 +686,33 @@ fn who_goes_with_the_last_holder_passes_when_a_stronger_one_has_ended() {
         // Neither has had to ask again.
         assert!(!world.gets(1, 0, Wish::Has) && world.gets(2, 0, Wish::Has));
     }
+}
+
+#[test]
+fn a_search_comes_back_to_who_was_passed_meanwhile() {
+    let (mut world, row) = (World::new(1, 3, 1, false), Row::new(7, 1));
+    let refers = world.want(0, 0, row, Strength::KeyShare);
+    assert!(world.gets(0, 0, refers) && world.updates(1, 0, 2).is_some());
+    assert_eq!(world.updates(0, 0, 2), None);
+    let deletes = world.want(1, 0, row, Strength::Update);
+    assert!(!world.gets(1, 0, deletes));
+    let (nodes, search) = world.manager(1).search(0).unwrap();
+    world.send(1, nodes, search);
+    let before = world.manager(1).request(0).unwrap();
+    world.answer(
+        1,
+        Request {
+            ticket: Ticket { node: id(2), clock: 99, place: 0 },
+            strength: Strength::KeyShare,
+            ..before
+        },
+    );
+    assert_ne!(world.manager(1).request(0), Some(before), "it was not passed");
+    while let Some((_, from, to, message)) = world.messages.pop() {
+        world.deliver(from, to.index(), message);
+    }
+    let alive = world.alive;
+    assert_eq!(world.manager(1).look(0, alive), Standing::Deadlock);
 }
 
 #[test]

@@ -216,6 +216,7 @@ unsafe fn with_stand_ins(text: &[u8], columns: &[Option<Conversion>]) -> Option<
             let of = pg_sys::typenameTypeId(null_mut(), (*column).typeName);
             bytes(pg_sys::format_type_be_qualified(of))
         };
+        // Not IS NULL, at which the server fails in a partitioned table.
         new.splice(
             place?,
             [b" CASE WHEN CAST(", STAND_IN, b" AS boolean) THEN CAST(NULL AS ", &name, b") END"]

@@ -5,6 +5,7 @@ use crate::pg::parse::{bytes, c_text, elements, look_up, parse_one, quoted, tag}
 use crate::pg::{catalog, session};
 use crate::report;
 use core::ffi::c_char;
+use mtm_logrep::plan::table_hash;
 use mtm_node::protocol::Protocol;
 use mtm_node::sql::with_name_replaced;
 use pgrx::PgSqlErrorCode;
@@ -155,9 +156,8 @@ unsafe fn triggers(table: *const pg_sys::RangeVar) -> Vec<Trigger> {
                 let other = catalog::qualified_name_if_there(row.tgconstrrelid).unwrap_or_default();
                 let constraint = bytes(pg_sys::get_constraint_name(row.tgconstraint));
                 // The function is the server's own, with one number on all nodes.
-                let (other, constraint) = (other.escape_ascii(), constraint.escape_ascii());
-                let what = format!("{other}\n{constraint}\n{}", row.tgfoid.to_u32());
-                format!("{ALIAS}{:016x}", crate::config::checksum(&what)).into_bytes()
+                let function = row.tgfoid.to_u32();
+                format!("{ALIAS}{:016x} {function}", table_hash(&other, &constraint)).into_bytes()
             });
             all.push(Trigger { name: bytes(row.tgname.data.as_ptr()), alias });
             false

@@ -319,7 +319,12 @@ unsafe extern "C-unwind" fn lock_rows(
                 new_rows::expect(state, slot, asked_indexes::Source::Insert);
                 true
             }
-            Taker::Locks(state) => marked_rows::lock(plan, state, slot),
+            Taker::Locks(state) => {
+                marked_rows::lock(state, slot, &|table, place, strength, policy| {
+                    offer(plan, table, place, strength);
+                    lock_at(plan, table, place, || (strength, Purpose::Hold), policy)
+                })
+            }
             Taker::Merges => true,
         }
     }

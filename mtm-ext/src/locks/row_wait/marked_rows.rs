@@ -4,14 +4,16 @@
 //! those before it on all nodes, and those behind it on none.
 
 use super::row_names::hidden;
-use super::{lock_at, offer};
 use crate::locks::shared_rows;
 use crate::pg::callbacks::{Got, Policy};
 use crate::transaction::statement_hooks;
 use core::ffi::CStr;
-use mtm_node::lock_manager::{Purpose, Strength};
+use mtm_node::lock_manager::Strength;
 use pgrx::pg_sys::{self, LockWaitPolicy, TM_Result};
 use smallvec::SmallVec;
+
+/// Asks other nodes for the row at a place in a table.
+type Ask<'a> = &'a dyn Fn(pg_sys::Relation, pg_sys::Datum, Strength, Policy) -> Got;
 
 /// A row that the server is about to lock.
 struct Marked {
@@ -23,11 +25,11 @@ struct Marked {
 /// Whether a row of the plan is to be handed over: `false` if it is to be skipped.
 ///
 /// # Safety
-/// The plan is watched, lies below `state`, and has just given this row.
+/// The plan below `state` has just given this row.
 pub(super) unsafe fn lock(
-    plan: *mut pg_sys::PlanState,
     state: *mut pg_sys::LockRowsState,
     slot: *mut pg_sys::TupleTableSlot,
+    ask: Ask<'_>,
 ) -> bool {
     let mut earlier = SmallVec::<[Marked; 2]>::new();
     // SAFETY: the caller's promise; the state's marks are of open tables.
@@ -44,7 +46,7 @@ pub(super) unsafe fn lock(
                         _ => return true,
                     }
                 }
-                if !row.ask(plan) {
+                if !row.ask(ask) {
                     return false;
                 }
             }
@@ -80,14 +82,13 @@ impl Marked {
     ///
     /// # Safety
     /// As [`lock`].
-    unsafe fn ask(&self, plan: *mut pg_sys::PlanState) -> bool {
+    unsafe fn ask(&self, ask: Ask<'_>) -> bool {
         // SAFETY: the caller's promise.
         unsafe {
             let (table, waits) = ((*self.mark).relation, (*self.mark).waitPolicy);
             let policy =
                 if waits == LockWaitPolicy::LockWaitBlock { Policy::Wait } else { Policy::Ask };
-            offer(plan, table, self.place, self.strength);
-            let got = lock_at(plan, table, self.place, || (self.strength, Purpose::Hold), policy);
+            let got = ask(table, self.place, self.strength, policy);
             if got == Got::Busy && waits != LockWaitPolicy::LockWaitSkip {
                 let name =
                     CStr::from_ptr((*(*table).rd_rel).relname.data.as_ptr()).to_string_lossy();

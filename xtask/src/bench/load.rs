@@ -68,6 +68,12 @@ impl Script {
     pub fn hot(rows: u32) -> Self {
         Self::update(rows)
     }
+
+    /// One request of an application to the tables of `shop.sql`.
+    #[must_use]
+    pub fn shop() -> Self {
+        Self::new(include_str!("shop_request.sql"))
+    }
 }
 
 fn set_balance(variable: &str) -> String {

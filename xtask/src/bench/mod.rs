@@ -41,7 +41,7 @@ pub struct Options {
     /// pgbench's scale factor.
     #[arg(long, default_value_t = 10)]
     pub scale: u32,
-    /// Only workloads whose name contains this (upd-1, tx3-16, hot, disjoint ...), or `rejoin`: how
+    /// Only workloads whose name contains this (upd-1, tx3-16, hot, shop ...), or `rejoin`: how
     /// fast a node takes over what it missed, or `large`: a million rows in one transaction, or
     /// `schema`: `pg_restore` of many tables, or `move`: `mtmctl move` into the cluster.
     #[arg(long)]
@@ -171,6 +171,7 @@ pub fn run(options: &Options) -> Result<()> {
     let (mut clusters, mut networks) = (Vec::new(), Vec::new());
     for system in systems {
         let cluster = start(system, options, &dir)?;
+        cluster.session(1)?.run(include_str!("shop.sql"))?;
         if options.apart {
             networks.push(step("moving the servers apart", || apart::move_apart(&cluster))?);
         }
@@ -253,7 +254,11 @@ fn plan(options: &Options) -> Vec<Run> {
             }
         }
     }
-    for (name, script) in [("disjoint", Script::disjoint(rows, 3)), ("hot", Script::hot(100))] {
+    for (name, script) in [
+        ("disjoint", Script::disjoint(rows, 3)),
+        ("hot", Script::hot(100)),
+        ("shop", Script::shop()),
+    ] {
         for system in all {
             let key = Key { workload: format!("{name}-12"), system: system.name().to_owned() };
             runs.push(Run { key, system, script: script.clone(), clients: vec![12] });

@@ -1,25 +1,34 @@
-//! Which rows a transaction changes, or a statement reads, in a few words (specs/adr/0123).
+//! Which rows a transaction changes, in a few words, and whether a query reads one of them (specs/adr/0123).
 //!
-//! Tables share 64 places, and keys 1024, so two may seem to meet that do not. Never the other way round.
+//! Tables share 64 places, and keys a Bloom filter, so two may seem to meet that do not. Never the other way round.
+
+use smallvec::SmallVec;
 
 const KEY_WORDS: usize = 16;
+/// 2^64 by the golden ratio: numbers that are near each other get different places.
+const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// Rows of tables.
+/// The rows that a transaction has changed or locked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Reach {
     /// Tables of which it may be any row.
     whole: u64,
-    /// Tables of which it is only rows with one of the `keys`.
+    /// Tables of which it is only rows whose indexed values are all among the `keys`.
     by_key: u64,
     keys: [u64; KEY_WORDS],
     /// Tables of which it is the locks of rows.
     locks: u64,
 }
 
-/// The place of a number in a set: its word among the keys, and its bit.
-const fn place(number: u64) -> (usize, u64) {
-    let mixed = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    ((mixed >> 54) as usize % KEY_WORDS, 1 << (mixed >> 58))
+/// A value in a column, counted from 1. Equal values must give the same number; `None` may be any value.
+type Key = (i16, Option<u64>);
+
+/// The words and bits of a key in the filter.
+fn places((column, value): Key) -> [(usize, u64); 2] {
+    let column = u64::from(column.cast_unsigned()) << 1 | u64::from(value.is_some());
+    let mixed = (value.unwrap_or(0) ^ column.wrapping_mul(SPREAD)).wrapping_mul(SPREAD);
+    let mixed = (mixed ^ mixed >> 32).wrapping_mul(SPREAD);
+    [mixed, mixed << 10].map(|bits| ((bits >> 54) as usize % KEY_WORDS, 1 << (bits >> 58)))
 }
 
 /// A number for a key that is no number.
@@ -31,13 +40,13 @@ pub fn of_bytes(key: &[u8]) -> u64 {
 impl Reach {
     /// No row.
     pub const NONE: Self = Self { whole: 0, by_key: 0, keys: [0; KEY_WORDS], locks: 0 };
-    /// All rows of all tables.
+    /// All rows of all tables, and what is no row: the schema, large objects.
     pub const ALL: Self = Self { whole: u64::MAX, locks: u64::MAX, ..Self::NONE };
 
     /// The set with this table.
     #[must_use]
     pub const fn table(table: u32) -> u64 {
-        place(table as u64).1
+        1 << ((table as u64).wrapping_mul(SPREAD) >> 58)
     }
 
     /// All rows of a set of tables.
@@ -46,28 +55,17 @@ impl Reach {
         Self { whole, ..Self::NONE }
     }
 
-    /// The rows of a table whose key gives this number. Equal keys must give the same.
+    /// Adds all rows of one set of tables, and the locks of rows in another.
     #[must_use]
-    pub const fn of_key(table: u32, key: u64) -> Self {
-        let (mut keys, (word, bit)) = ([0; KEY_WORDS], place(key));
-        keys[word] = bit;
-        Self { by_key: Self::table(table), keys, ..Self::NONE }
+    pub const fn with(self, whole: u64, locks: u64) -> Self {
+        Self { whole: self.whole | whole, locks: self.locks | locks, ..self }
     }
 
-    /// The locks of rows in a set of tables: a transaction has some, or a statement would not wait for them.
-    #[must_use]
-    pub const fn of_locks(locks: u64) -> Self {
-        Self { locks, ..Self::NONE }
-    }
-
-    /// The rows of both.
-    #[must_use]
-    pub fn with(self, other: Self) -> Self {
-        Self {
-            whole: self.whole | other.whole,
-            by_key: self.by_key | other.by_key,
-            keys: core::array::from_fn(|word| self.keys[word] | other.keys[word]),
-            locks: self.locks | other.locks,
+    /// Adds a version of a row, by all its values that a [`Condition`] can name. No condition finds a null.
+    pub fn add_row(&mut self, table: u32, keys: impl IntoIterator<Item = Key>) {
+        self.by_key |= Self::table(table);
+        for (word, bit) in keys.into_iter().flat_map(places) {
+            self.keys[word] |= bit;
         }
     }
 
@@ -77,70 +75,144 @@ impl Reach {
         self.keys == [u64::MAX; KEY_WORDS]
     }
 
-    /// Whether there may be a row that is in both.
+    fn may_fulfil(&self, Condition { column, values }: &Condition) -> bool {
+        let has = |key| places(key).into_iter().all(|(word, bit)| self.keys[word] & bit != 0);
+        has((*column, None)) || values.iter().any(|value| has((*column, Some(*value))))
+    }
+}
+
+/// A scan finds only rows that have one of these values in this column.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Condition {
+    /// Counted from 1.
+    pub column: i16,
+    /// As in [`Reach::add_row`].
+    pub values: SmallVec<[u64; 2]>,
+}
+
+/// The rows that a query reads. Whatever they are, it meets [`Reach::ALL`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Reads {
+    /// Tables of which it may be any row.
+    whole: u64,
+    /// Tables of which it is the rows that fulfil all of some conditions.
+    lookups: Vec<(u64, Vec<Condition>)>,
+    /// Tables for whose locked rows it would not wait.
+    locks: u64,
+}
+
+impl Reads {
+    /// Only what is no row.
+    pub const NO_ROWS: Self = Self::of_tables(0);
+    /// Everything.
+    pub const ALL: Self = Self::with_locks(u64::MAX);
+
+    /// All rows of a set of tables.
     #[must_use]
-    pub fn meets(self, other: Self) -> bool {
-        self.whole & (other.whole | other.by_key) != 0
-            || self.by_key & other.whole != 0
-            || self.locks & other.locks != 0
-            || self.by_key & other.by_key != 0
-                && self.keys.iter().zip(other.keys).any(|(mine, theirs)| mine & theirs != 0)
+    pub const fn of_tables(whole: u64) -> Self {
+        Self { whole, lookups: Vec::new(), locks: 0 }
+    }
+
+    /// The same for who must not meet a lock there, either.
+    #[must_use]
+    pub const fn with_locks(whole: u64) -> Self {
+        Self { whole, lookups: Vec::new(), locks: whole }
+    }
+
+    /// Adds the rows of a table that fulfil all these conditions.
+    pub fn add_scan(&mut self, table: u32, conditions: Vec<Condition>) {
+        match conditions.is_empty() {
+            true => self.whole |= Reach::table(table),
+            false => self.lookups.push((Reach::table(table), conditions)),
+        }
+    }
+
+    /// Whether the query may find something else with this transaction than without.
+    #[must_use]
+    pub fn meet(&self, changed: &Reach) -> bool {
+        changed.whole == u64::MAX
+            || self.whole & (changed.whole | changed.by_key) != 0
+            || self.locks & changed.locks != 0
+            || self.lookups.iter().any(|(table, conditions)| {
+                table & changed.whole != 0
+                    || table & changed.by_key != 0
+                        && conditions.iter().all(|one| changed.may_fulfil(one))
+            })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Reach;
+    use super::{Condition, Reach, Reads};
+    use prop::collection::vec;
+    use proptest::prelude::*;
+
+    /// Rows of table 7.
+    fn changed<const N: usize>(rows: impl IntoIterator<Item = [u64; N]>) -> Reach {
+        let mut reach = Reach::NONE;
+        rows.into_iter().for_each(|row| reach.add_row(7, (1..).zip(row.map(Some))));
+        reach
+    }
+
+    fn lookup(table: u32, conditions: &[(i16, Vec<u64>)]) -> Reads {
+        let mut reads = Reads::NO_ROWS;
+        let condition = |(column, values): (_, Vec<_>)| Condition { column, values: values.into() };
+        reads.add_scan(table, conditions.iter().cloned().map(condition).collect());
+        reads
+    }
 
     #[test]
     fn only_different_keys_fill_it() {
-        let of = |keys: u64| {
-            (0..100_000).map(|n| Reach::of_key(1, n % keys)).fold(Reach::NONE, Reach::with)
-        };
+        let of = |keys: u64| changed((0..100_000).map(|n| [n % keys]));
         assert!(of(10_000).has_all_keys() && !of(10).has_all_keys());
     }
 
     #[test]
     fn locks_keep_no_reader_waiting() {
         let [one, other] = [1, 2].map(Reach::table);
-        let locker = Reach::NONE.with(Reach::of_locks(one));
-        assert!(locker.meets(Reach::of_locks(one)) && locker.meets(Reach::ALL));
-        assert!(!locker.meets(Reach::of_tables(one).with(Reach::of_locks(other))));
-    }
-    use proptest::prelude::*;
-
-    /// Tables, each whole or with a key.
-    type Rows = Vec<(u32, Option<u64>)>;
-
-    fn rows() -> impl Strategy<Value = Rows> {
-        prop::collection::vec((0..200_u32, prop::option::of(0..4_u64)), 0..20)
+        let locker = Reach::NONE.with(0, one);
+        assert!(Reads::with_locks(one).meet(&locker) && Reads::ALL.meet(&locker));
+        assert!(!Reads::of_tables(one).meet(&locker) && !Reads::with_locks(other).meet(&locker));
     }
 
-    fn reach(rows: &Rows) -> Reach {
-        rows.iter().fold(Reach::NONE, |all, (table, key)| {
-            all.with(
-                key.map_or(Reach::of_tables(Reach::table(*table)), |key| {
-                    Reach::of_key(*table, key)
-                }),
-            )
-        })
+    #[test]
+    fn who_reads_no_row_meets_only_schema_changes() {
+        assert!(Reads::NO_ROWS.meet(&Reach::ALL));
+        assert!(!Reads::NO_ROWS.meet(&changed([[1]]).with(Reach::table(8), u64::MAX)));
     }
 
     proptest! {
+        /// Tables are changed whole, or in a row with three values of which some may be unknown.
         #[test]
-        fn no_common_row_is_missed(changed in rows(), read in rows()) {
-            let is_read = |(table, key): &(u32, Option<u64>)| {
-                read.iter().any(|(other, its)| other == table && (key.is_none() || its.is_none() || key == its))
-            };
-            prop_assert!(reach(&changed).meets(reach(&read)) || !changed.iter().any(is_read));
-            prop_assert_eq!(reach(&changed).meets(Reach::ALL), !changed.is_empty());
+        fn no_common_row_is_missed(
+            rows in vec((0..4_u32, prop::option::of(vec(prop::option::weighted(0.9, 0..4_u64), 3))), 0..4),
+            table in 0..4_u32,
+            conditions in vec((1..=3_i16, vec(0..4_u64, 0..3)), 0..3),
+        ) {
+            let (mut reach, mut is_read) = (Reach::NONE, false);
+            for (of, row) in &rows {
+                match row {
+                    Some(row) => reach.add_row(*of, (1..).zip(row.iter().copied())),
+                    None => reach = reach.with(Reach::table(*of), 0),
+                }
+                is_read |= *of == table && conditions.iter().all(|(column, values)| {
+                    let value = row.as_ref().and_then(|row| row[*column as usize - 1]);
+                    value.is_none_or(|value| values.contains(&value))
+                });
+            }
+            prop_assert!(lookup(table, &conditions).meet(&reach) || !is_read);
+            prop_assert_eq!(Reads::ALL.meet(&reach), !rows.is_empty());
         }
     }
 
     #[test]
     fn few_other_keys_meet() {
-        let met = (2..1000).filter(|key| Reach::of_key(7, 1).meets(Reach::of_key(7, *key))).count();
-        assert!(met < 3, "{met}");
-        assert!(!Reach::of_key(7, 1).meets(Reach::of_key(8, 1)));
+        let met = |reach: Reach| {
+            (100..1100).filter(|key| lookup(7, &[(1, vec![*key])]).meet(&reach)).count()
+        };
+        assert!(met(changed([[1]])) < 3);
+        assert!(met(changed((0..20).map(|n| [n, n + 100, n + 200]))) < 30);
+        assert!(!lookup(8, &[(1, vec![1])]).meet(&changed([[1]])));
+        assert!(!lookup(7, &[(1, vec![1]), (2, vec![1])]).meet(&changed([[1, 2]])));
     }
 }

@@ -23,7 +23,7 @@ use crate::user_two_phase;
 use crate::{cluster, guc, machine, pause};
 use core::cell::Cell;
 use mtm_core::{Gid, LocalXid, Lsn, NodeSet};
-use mtm_node::reach::Reach;
+use mtm_node::reach::Reads;
 use mtm_node::user::Operation;
 use mtm_node::{Effect, Input, Outcome, Rejection, Role};
 use mtm_paxos::commit::{CoordinatorState, Decree};
@@ -77,7 +77,7 @@ pub fn begins() -> Option<LocalXid> {
     crate::ddl::lock_holders::renew_lost_locks();
     if group_record::has_subscribers() {
         // They get commits in the order of this log, and its client may know of one that is only promised here.
-        super::readers::await_promised(Reach::ALL, &mut || (), None);
+        super::readers::await_promised(&Reads::ALL, &mut || (), None);
     }
     subscription_progress::announce();
     xact::free_catalogs();

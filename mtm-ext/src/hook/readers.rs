@@ -10,7 +10,7 @@ use crate::{identity, machine};
 use core::sync::atomic::Ordering;
 use mtm_core::{Gid, Instant, NodeSet};
 use mtm_node::protocol::Protocol;
-use mtm_node::reach::Reach;
+use mtm_node::reach::{Reach, Reads};
 use mtm_node::{Input, Role};
 use mtm_paxos::commit::{CoordinatorState, ParticipantState};
 
@@ -30,7 +30,7 @@ struct Look {
 }
 
 /// Something is about to read these `rows`. `take` takes the snapshot together with the list of what is promised.
-pub fn await_promised(rows: Reach, take: &mut dyn FnMut(), is_safe: IsSafe<'_>) -> Option<Waited> {
+pub fn await_promised(rows: &Reads, take: &mut dyn FnMut(), is_safe: IsSafe<'_>) -> Option<Waited> {
     let header = shmem::header();
     if header.me().is_none()
         || xact::my_database() != header.database.load(Ordering::Relaxed)
@@ -81,7 +81,7 @@ pub fn await_promised(rows: Reach, take: &mut dyn FnMut(), is_safe: IsSafe<'_>) 
 /// All that the origin of a transaction which has arrived may have seen, and is not committed here.
 fn causes() -> Vec<Awaited> {
     let waited_for = identity::of_protocol(Protocol::THIRD);
-    let look = shmem::node(|state| look(state, Reach::ALL, waited_for));
+    let look = shmem::node(|state| look(state, &Reads::ALL, waited_for));
     look.awaited.into_iter().map(|(awaited, _)| awaited).collect()
 }
 
@@ -136,7 +136,7 @@ fn has_ended(awaited: Awaited) -> bool {
     left.is_empty()
 }
 
-fn look(state: &mut NodeState, rows: Reach, waited_for: NodeSet) -> Look {
+fn look(state: &mut NodeState, rows: &Reads, waited_for: NodeSet) -> Look {
     // Of this node's own transactions only the tables are known.
     let own = |(number, tables)| (number, Reach::of_tables(tables));
     let came = proc::now();
@@ -170,7 +170,7 @@ fn look(state: &mut NodeState, rows: Reach, waited_for: NodeSet) -> Look {
     if n == 0 {
         shmem::header().settled.store(promises, Ordering::Release);
     }
-    all.retain(|(_, changes)| changes.map_or(Reach::ALL, |(_, changed)| changed).meets(rows));
+    all.retain(|(_, changes)| changes.as_ref().is_none_or(|(_, changed)| rows.meet(changed)));
     let others = all.len() < n;
     all.retain(|(one, _)| !matches!(one, Awaited::Named(gid) if !waited_for.contains(gid.origin)));
     let awaited = all.into_iter().map(|(one, changes)| (one, changes.map(|(n, _)| n))).collect();

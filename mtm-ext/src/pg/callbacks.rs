@@ -5,6 +5,7 @@ use super::bgworker::Kind;
 use super::conn::{Conn, ConnError};
 use mtm_core::{Gid, LocalXid, NodeId};
 use mtm_node::lock_manager::{Purpose, Row, Strength};
+use mtm_node::reach::Reads;
 use mtm_node::user::{Name, User};
 use mtm_paxos::commit::Decree;
 use std::sync::OnceLock;
@@ -24,7 +25,7 @@ pub struct Callbacks {
     pub writes: fn(),
     /// Something is about to read these rows: waits for what this node has promised to commit there. Takes
     /// the snapshot together with the list of that. `None`, and no snapshot, if nothing waits here.
-    pub await_promised: fn(mtm_node::reach::Reach, &mut dyn FnMut(), IsSafe<'_>) -> Option<Waited>,
+    pub await_promised: fn(&Reads, &mut dyn FnMut(), IsSafe<'_>) -> Option<Waited>,
     /// A query has missed a row for a transaction that is applied: whether it may find it after this wait.
     pub await_causes: fn() -> bool,
     /// A COMMIT begins: the transaction's number, if others have to agree to it.

@@ -381,7 +381,7 @@ impl Applier {
         unsafe {
             self.store_all(&open, table, rest, None, &slots);
             change::insert_batch(&open, &mut slots, &mut self.pending);
-            self.changed.batch(open.rel, open.key, &slots);
+            self.changed.batch(open.rel, &open.keys, &slots);
             for slot in slots {
                 pg_sys::ExecClearTuple(slot);
             }
@@ -395,7 +395,7 @@ impl Applier {
         unsafe {
             self.store(&open, table, new, None, open.remote);
             change::insert(&open, &mut self.pending);
-            self.changed.row(open.rel, open.key, open.remote);
+            self.changed.row(open.rel, &open.keys, open.remote);
         }
         self.row_ends(table, open);
     }
@@ -414,8 +414,8 @@ impl Applier {
                     break;
                 }
             }
-            self.changed.row(open.rel, open.key, open.local);
-            self.changed.row(open.rel, open.key, open.remote);
+            self.changed.row(open.rel, &open.keys, open.local);
+            self.changed.row(open.rel, &open.keys, open.remote);
         }
         self.row_ends(table, open);
     }
@@ -431,7 +431,7 @@ impl Applier {
                     break;
                 }
             }
-            self.changed.row(open.rel, open.key, open.local);
+            self.changed.row(open.rel, &open.keys, open.local);
         }
         self.row_ends(table, open);
     }

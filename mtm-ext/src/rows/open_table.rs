@@ -29,7 +29,7 @@ pub(super) struct Open {
     /// As [`Target::calls`].
     pub(super) calls: bool,
     /// See [`super::keys`].
-    pub(super) key: Option<i16>,
+    pub(super) keys: super::keys::Columns,
     pub(super) finder: Option<Finder>,
     /// What is to be checked at the end.
     pub(super) rules: Vec<Rule>,
@@ -95,7 +95,7 @@ impl Open {
                 local,
                 computes: target.computes,
                 calls: target.calls,
-                key: super::keys::column(rel),
+                keys: super::keys::columns(rel),
                 finder: None,
                 rules: match checked {
                     true => Vec::new(),

@@ -8,11 +8,11 @@
 use super::{statement_hooks, values_lists};
 use crate::pg::parse::{look_up, written_relations};
 use crate::pg::{callbacks, catalog, next_hook, shmem, sqlrun};
-use crate::rows::keys;
+use crate::rows::lookups;
 use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int};
 use core::sync::atomic::Ordering;
-use mtm_node::reach::Reach;
+use mtm_node::reach::{Reach, Reads};
 use mtm_node::snapshot::Contents;
 use pgrx::pg_sys::{self, NodeTag, TransactionId};
 
@@ -121,7 +121,7 @@ unsafe extern "C-unwind" fn before_first_row(desc: *mut pg_sys::QueryDesc) {
     // SAFETY: a query that has been started, and is the first with its snapshot.
     unsafe {
         if values_lists::call(&*desc, may_read) {
-            bring_up_to_date((*desc).snapshot, false, || Reach::ALL);
+            bring_up_to_date((*desc).snapshot, false, || Some(Reads::ALL));
         }
     }
 }
@@ -145,13 +145,7 @@ unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) -> bool {
         if keeps && SETTLED.get() == statement_hooks::transaction() {
             await_locks(&*desc);
         }
-        before((*desc).snapshot, keeps, || {
-            match if shares_its_snapshot(desc) { ALL } else { tables_of((*desc).plannedstmt) } {
-                0 => Reach::NONE,
-                ALL => Reach::ALL,
-                tables => keys::awaited_by(&*desc, tables),
-            }
-        }) && !names_functions((*desc).plannedstmt)
+        before((*desc).snapshot, keeps, || read_by(&*desc)) && !names_functions((*desc).plannedstmt)
     }
 }
 
@@ -163,14 +157,14 @@ unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) -> bool {
 unsafe fn await_locks(query: &pg_sys::QueryDesc) {
     // SAFETY: the caller's promise.
     unsafe {
-        if !keys::waits_for_locks(query) {
-            await_ends(keys::awaited_by(query, tables_of(query.plannedstmt)));
+        if !lookups::waits_for_locks(query) {
+            await_ends(&lookups::read_by(query));
         }
     }
 }
 
 /// Waits as a reader of these rows, for somebody who finds them by no snapshot.
-fn await_ends(rows: Reach) {
+fn await_ends(rows: &Reads) {
     if has_news() && !sqlrun::is_own() && statement_hooks::serves_client() {
         (callbacks::callbacks().await_promised)(rows, &mut || (), None);
     }
@@ -194,7 +188,7 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
             }
             NodeTag::T_TransactionStmt => false,
             NodeTag::T_VacuumStmt => {
-                await_ends(Reach::ALL);
+                await_ends(&Reads::ALL);
                 statement_hooks::keeps_its_snapshot()
             }
             NodeTag::T_FetchStmt => {
@@ -220,7 +214,7 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
         };
         if reads && pg_sys::ActiveSnapshotSet() {
             before(pg_sys::GetActiveSnapshot(), statement_hooks::keeps_its_snapshot(), || {
-                Reach::ALL
+                Some(Reads::ALL)
             });
         }
     }
@@ -236,13 +230,13 @@ pub(crate) fn before_function(function: pg_sys::Oid) {
             && pg_sys::ActivePortal.is_null()
             && pg_sys::ActiveSnapshotSet()
         {
-            before(pg_sys::GetActiveSnapshot(), keeps, || Reach::ALL);
+            before(pg_sys::GetActiveSnapshot(), keeps, || Some(Reads::ALL));
         } else if pg_sys::ActiveSnapshotSet()
             && (*pg_sys::GetActiveSnapshot()).snapXactCompletionCount == BEGINS
             && may_read(function)
         {
             (*pg_sys::GetActiveSnapshot()).snapXactCompletionCount = USED;
-            bring_up_to_date(pg_sys::GetActiveSnapshot(), false, || Reach::ALL);
+            bring_up_to_date(pg_sys::GetActiveSnapshot(), false, || Some(Reads::ALL));
         }
     }
 }
@@ -252,7 +246,11 @@ pub(crate) fn before_function(function: pg_sys::Oid) {
 /// # Safety
 /// Something is about to read with this snapshot, which the server holds until then; `keeps` says that it is the
 /// only one of its transaction.
-unsafe fn before(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl FnOnce() -> Reach) -> bool {
+unsafe fn before(
+    snapshot: pg_sys::Snapshot,
+    keeps: bool,
+    rows: impl FnOnce() -> Option<Reads>,
+) -> bool {
     // SAFETY: the caller's promise.
     unsafe {
         if snapshot.is_null()
@@ -278,7 +276,11 @@ unsafe fn before(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl FnOnce() ->
 
 /// # Safety
 /// As [`before`]; nothing was read with the snapshot yet.
-unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl FnOnce() -> Reach) {
+unsafe fn bring_up_to_date(
+    snapshot: pg_sys::Snapshot,
+    keeps: bool,
+    rows: impl FnOnce() -> Option<Reads>,
+) {
     // SAFETY: the caller's promise.
     unsafe {
         if !has_news()
@@ -289,10 +291,7 @@ unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl F
         {
             return;
         }
-        let rows = if keeps { Reach::ALL } else { rows() };
-        if rows == Reach::NONE {
-            return;
-        }
+        let Some(rows) = (if keeps { Some(Reads::ALL) } else { rows() }) else { return };
         // The server itself waits for a snapshot that is safe: not under a lock. It counts if it is the one that was
         // taken with the list of what is promised.
         let defers = keeps && is_serializable() && pg_sys::XactDeferrable && pg_sys::XactReadOnly;
@@ -306,7 +305,7 @@ unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: impl F
             })
         };
         let is_safe = defers.then_some::<&dyn Fn() -> bool>(&is_safe);
-        let waited = (callbacks::callbacks().await_promised)(rows, &mut take, is_safe);
+        let waited = (callbacks::callbacks().await_promised)(&rows, &mut take, is_safe);
         let Some((waited, (mut contents, mut overflowed, next))) = waited.zip(fresh.take()) else {
             return;
         };
@@ -419,60 +418,28 @@ unsafe fn renew(snapshot: pg_sys::Snapshot, contents: &Contents, overflowed: boo
     }
 }
 
-/// The tables that a plan may read; all if it calls functions that are not built in. None for who looks at the
-/// cluster or at catalogs, which only schema changes change: those clients are told when all nodes show that.
-unsafe fn tables_of(plan: *const pg_sys::PlannedStmt) -> u64 {
-    // SAFETY: a plan that is about to run; its lists hold what they are said to.
+/// What a query may read. `None` for who looks at the cluster or at catalogs, or only inserts.
+unsafe fn read_by(query: &pg_sys::QueryDesc) -> Option<Reads> {
+    let plan = query.plannedstmt;
+    // SAFETY: a query that is about to begin.
     unsafe {
-        if names_functions(plan) {
-            return if statement_hooks::only_looks(plan) { 0 } else { ALL };
+        if shares_its_snapshot(query) {
+            Some(Reads::ALL)
+        } else if names_functions(plan) {
+            (!statement_hooks::only_looks(plan)).then_some(Reads::ALL)
+        } else {
+            lookups::names_data(&*plan).then(|| lookups::read_by(query))
         }
-        let read = statement_hooks::cells((*plan).relationOids).map(|cell| cell.oid_value.to_u32());
-        // It is listed once more for each place where it is read.
-        let mut written = only_added_to(plan);
-        let read = read.filter(|oid| written.take_if(|written| written == oid).is_none());
-        let of_users = read.filter(|oid| {
-            *oid >= pg_sys::FirstNormalObjectId
-                || [catalog::PAGES, catalog::OBJECTS].contains(&(*oid).into())
-        });
-        of_users.fold(0, |all, oid| all | Reach::table(oid))
     }
 }
 
 /// Whether a plan calls functions that are not built in.
 unsafe fn names_functions(plan: *const pg_sys::PlannedStmt) -> bool {
     let functions = pg_sys::SysCacheIdentifier::PROCOID as i32;
-    // SAFETY: as for `tables_of`.
+    // SAFETY: a plan that is about to run; its lists hold what they are said to.
     unsafe {
         statement_hooks::cells((*plan).invalItems)
             .any(|cell| (*cell.ptr_value.cast::<pg_sys::PlanInvalItem>()).cacheId == functions)
-    }
-}
-
-/// The table of a plain INSERT. Its unique indexes wait for running transactions themselves, with no snapshot.
-unsafe fn only_added_to(plan: *const pg_sys::PlannedStmt) -> Option<u32> {
-    // SAFETY: as for `tables_of`; the tag says what the node is.
-    unsafe {
-        let top = (*plan).planTree;
-        if (*plan).commandType != pg_sys::CmdType::CMD_INSERT
-            || (*top).type_ != NodeTag::T_ModifyTable
-        {
-            return None;
-        }
-        let insert = &*top.cast::<pg_sys::ModifyTable>();
-        (insert.onConflictAction == pg_sys::OnConflictAction::ONCONFLICT_NONE)
-            .then(|| table_at(plan, insert.nominalRelation as usize).to_u32())
-    }
-}
-
-/// The table at a place, from 1, of a plan's range table.
-unsafe fn table_at(plan: *const pg_sys::PlannedStmt, place: usize) -> pg_sys::Oid {
-    // SAFETY: as for `tables_of`.
-    unsafe {
-        let entry = statement_hooks::cells((*plan).rtable).nth(place - 1);
-        entry.map_or(pg_sys::InvalidOid, |entry| {
-            (*entry.ptr_value.cast::<pg_sys::RangeTblEntry>()).relid
-        })
     }
 }
 

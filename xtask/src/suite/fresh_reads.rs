@@ -406,7 +406,7 @@ fn nobody_waits_for_what_is_not_decided(a: &Arena) -> Result<()> {
 
 /// Node 2 has promised a transaction whose origin stands still: for all it knows, its client has been told.
 /// It must change table `n`.
-fn while_promised(
+pub(super) fn while_promised(
     cluster: &Cluster,
     writer: &Session,
     change: &str,

@@ -10,6 +10,7 @@ mod addresses;
 mod advisory;
 mod applied_as;
 pub mod arena;
+mod awaited_rows;
 mod backups;
 mod balancing;
 mod beside;
@@ -282,6 +283,7 @@ const GROUPS: &[&[Check]] = &[
     advisory::CHECKS,
     crowds::CHECKS,
     fresh_reads::CHECKS,
+    awaited_rows::CHECKS,
     causes::CHECKS,
     waits::CHECKS,
     standstill::CHECKS,

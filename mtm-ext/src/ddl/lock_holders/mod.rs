@@ -44,7 +44,7 @@ use core::cell::RefCell;
 use locker::Need;
 use mtm_core::{Instant, NodeId};
 use mtm_node::protocol::Protocol;
-use mtm_node::reach::Reach;
+use mtm_node::reach::{Reach, Reads};
 use pgrx::pg_sys::{self, NodeTag, Oid};
 use pgrx::{PgSqlErrorCode, ereport};
 use sessions::Sessions;
@@ -116,8 +116,7 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
         tables.all.iter().filter(|one| nowait || one.mode < pg_sys::ShareLock.cast_signed());
     let passed = passed.fold(0, |all, table| all | Reach::table(table.oid.to_u32()));
     if passed != 0 {
-        let rows = Reach::of_tables(passed).with(Reach::of_locks(passed));
-        (callbacks().await_promised)(rows, &mut || (), None);
+        (callbacks().await_promised)(&Reads::with_locks(passed), &mut || (), None);
     }
     // What is done CONCURRENTLY takes its locks on each node itself.
     if locker::is_on() && !tables.are_beside_writers {

@@ -8,7 +8,7 @@ use crate::pg::parse::{bytes, c_text, look_up, tag};
 use crate::pg::{catalog, compat, lockwait};
 use crate::report;
 use mtm_node::lock_manager::{Purpose, Row, Strength};
-use mtm_node::reach::Reach;
+use mtm_node::reach::Reads;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 
 /// What a statement creates.
@@ -114,8 +114,7 @@ pub(super) fn ask(key: u64, strength: Strength, policy: Policy) -> Got {
 
 /// Who was waited for may be committed on its node only, and would appear here in the middle of the statement.
 pub(super) fn await_schema_changes() {
-    let schema_changes = Reach::of_tables(Reach::table(pg_sys::RelationRelationId.to_u32()));
-    (callbacks().await_promised)(schema_changes, &mut || (), None);
+    (callbacks().await_promised)(&Reads::NO_ROWS, &mut || (), None);
     // SAFETY: inside a transaction.
     unsafe { pg_sys::AcceptInvalidationMessages() };
 }

@@ -1,7 +1,7 @@
 //! Which statements may leave it to the votes whether another node has their row (specs/adr/0316).
 
 use crate::pg::parse::elements;
-use crate::rows::keys;
+use crate::rows::lookups;
 use crate::transaction::{statement_hooks, statement_retry};
 use core::ptr::null_mut;
 use pgrx::pg_sys;
@@ -23,7 +23,7 @@ pub(super) unsafe fn is_possible(
             && !has_triggers(&*table)
             && !has_exclusions(&*table)
             && !(*(*query.planstate).plan.cast::<pg_sys::ModifyTable>()).partColsUpdated
-            && keys::reads_one_row(query, relation)
+            && lookups::reads_one_row(query, relation)
             && !sets_foreign_key(relation, pg_sys::ExecGetAllUpdatedCols(table, query.estate))
             && !checks_call_functions(relation)
     }

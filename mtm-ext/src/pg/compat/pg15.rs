@@ -382,3 +382,7 @@ pub unsafe fn invalidate_slot(slot: *mut pg_sys::ReplicationSlot, _is_idle: bool
         (*slot).data.restart_lsn = 0;
     }
 }
+
+/// The sets that together have all columns which a table's indexes use.
+pub const INDEXED_COLUMNS: [pg_sys::IndexAttrBitmapKind::Type; 1] =
+    [pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_ALL];

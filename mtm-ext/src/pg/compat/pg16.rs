@@ -401,3 +401,9 @@ pub unsafe fn invalidate_slot(slot: *mut pg_sys::ReplicationSlot, is_idle: bool)
         }
     }
 }
+
+/// The sets that together have all columns which a table's indexes use.
+pub const INDEXED_COLUMNS: [pg_sys::IndexAttrBitmapKind::Type; 2] = [
+    pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_HOT_BLOCKING,
+    pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_SUMMARIZED,
+];

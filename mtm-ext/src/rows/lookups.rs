@@ -1,0 +1,358 @@
+//! Which rows a plan reads: for each of its scans the values that it wants in [`keys`] (specs/adr/0123).
+
+use super::keys;
+use crate::pg::catalog;
+use crate::pg::parse::{elements, tag};
+use crate::transaction::statement_hooks::cells;
+use mtm_node::reach::{Condition, Reach, Reads};
+use pgrx::pg_sys::{self, CmdType, Datum, NodeTag, Oid};
+use smallvec::{SmallVec, smallvec};
+
+/// A longer list of values would seem to meet most transactions.
+const MOST_VALUES: usize = 100;
+/// Operators that are true just for values with the same [`keys::number`].
+const EQUAL: [u32; 11] = [
+    pg_sys::F_INT2EQ,
+    pg_sys::F_INT24EQ,
+    pg_sys::F_INT28EQ,
+    pg_sys::F_INT42EQ,
+    pg_sys::F_INT4EQ,
+    pg_sys::F_INT48EQ,
+    pg_sys::F_INT82EQ,
+    pg_sys::F_INT84EQ,
+    pg_sys::F_INT8EQ,
+    pg_sys::F_UUID_EQ,
+    pg_sys::F_TEXTEQ,
+];
+
+/// Whether a query has neither NOWAIT nor SKIP LOCKED.
+///
+/// # Safety
+/// It is about to run.
+pub(crate) unsafe fn waits_for_locks(query: &pg_sys::QueryDesc) -> bool {
+    // SAFETY: the caller's promise; the list holds what it is said to.
+    unsafe {
+        let mut marks = elements::<pg_sys::PlanRowMark>((*query.plannedstmt).rowMarks).into_iter();
+        marks.all(|mark| (*mark).waitPolicy == pg_sys::LockWaitPolicy::LockWaitBlock)
+    }
+}
+
+/// What the plan of a query reads itself. With NOWAIT or SKIP LOCKED it must meet no lock of an acknowledged transaction.
+///
+/// # Safety
+/// A query that is about to run, whose tables are locked.
+pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Reads {
+    // SAFETY: the caller's promise; the tags say what the nodes are, and they name places in the range table.
+    unsafe {
+        let statement = &*query.plannedstmt;
+        // Each entry has one scan at most. Those that are left in the end may be read in any way.
+        let mut left: SmallVec<[Option<u32>; 4]> =
+            cells(statement.rtable).map(|cell| users_table(&*cell.ptr_value.cast())).collect();
+        if !waits_for_locks(query) {
+            let tables = left.into_iter().flatten().fold(0, |all, one| all | Reach::table(one));
+            return Reads::with_locks(tables);
+        }
+        let mut reads = Reads::NO_ROWS;
+        for plan in nodes(statement) {
+            if let Some(place) = inserted_into(plan) {
+                left[place - 1] = None;
+            } else if let Some(place) = scanned_by(plan)
+                && let Some(table) = left[place - 1].take()
+            {
+                reads.add_scan(table, conditions(plan, table.into(), query.params));
+            }
+        }
+        left.into_iter().flatten().for_each(|table| reads.add_scan(table, Vec::new()));
+        reads
+    }
+}
+
+/// Whether a plan names anything but catalogs and the table of its INSERT. Only schema changes change catalogs, and their
+/// clients are told when all nodes show that.
+///
+/// # Safety
+/// It is about to run.
+pub(crate) unsafe fn names_data(statement: &pg_sys::PlannedStmt) -> bool {
+    // SAFETY: the caller's promise. This list has the OIDs of the range table, and constants such as that of a sequence.
+    unsafe {
+        let named = cells(statement.relationOids).filter(|cell| {
+            cell.oid_value.to_u32() >= pg_sys::FirstNormalObjectId
+                || [catalog::PAGES, catalog::OBJECTS].contains(&cell.oid_value)
+        });
+        named.count() > usize::from(inserted_into(statement.planTree).is_some())
+    }
+}
+
+/// Whether a query reads nothing but one row of this table, by its whole primary key.
+///
+/// # Safety
+/// As [`read_by`]; it updates the table, which is open.
+pub(crate) unsafe fn reads_one_row(query: &pg_sys::QueryDesc, table: pg_sys::Relation) -> bool {
+    // SAFETY: the caller's promise: the top of its plan takes the rows of another one.
+    unsafe {
+        let statement = &*query.plannedstmt;
+        let scan = (*statement.planTree).lefttree;
+        // Users' functions and checks of domains may read more.
+        if !statement.subplans.is_null()
+            || !statement.invalItems.is_null()
+            || scanned_by(scan).is_none()
+        {
+            return false;
+        }
+        let conditions = conditions(scan, (*table).rd_id, query.params);
+        let is_given = |column: &i16| {
+            conditions.iter().any(|one| one.column == *column && one.values.len() == 1)
+        };
+        let key = keys::primary(table);
+        !key.is_empty() && key.iter().all(is_given)
+    }
+}
+
+/// The table of an entry, if it is a user's and has rows of its own.
+fn users_table(entry: &pg_sys::RangeTblEntry) -> Option<u32> {
+    let kinds = [pg_sys::RELKIND_RELATION, pg_sys::RELKIND_MATVIEW, pg_sys::RELKIND_SEQUENCE];
+    let has_rows =
+        entry.rtekind == pg_sys::RTEKind::RTE_RELATION && kinds.contains(&(entry.relkind as u8));
+    Some(entry.relid.to_u32()).filter(|table| has_rows && *table >= pg_sys::FirstNormalObjectId)
+}
+
+/// The nodes of a plan, but for those below an extension's.
+///
+/// # Safety
+/// It stays as it is meanwhile.
+unsafe fn nodes(statement: &pg_sys::PlannedStmt) -> impl Iterator<Item = *mut pg_sys::Plan> {
+    // SAFETY: the caller's promise. Subplans that are not used are null.
+    let plans = |list| unsafe { cells(list).map(|cell| cell.ptr_value.cast::<pg_sys::Plan>()) };
+    let mut open: SmallVec<[_; 8]> = smallvec![statement.planTree];
+    open.extend(plans(statement.subplans));
+    // SAFETY: the same; the tags say what the nodes are.
+    core::iter::from_fn(move || unsafe {
+        let plan = core::iter::from_fn(|| open.pop()).find(|plan| !plan.is_null())?;
+        match (*plan).type_ {
+            NodeTag::T_Append => open.extend(plans((*plan.cast::<pg_sys::Append>()).appendplans)),
+            NodeTag::T_MergeAppend => {
+                open.extend(plans((*plan.cast::<pg_sys::MergeAppend>()).mergeplans));
+            }
+            NodeTag::T_SubqueryScan => open.push((*plan.cast::<pg_sys::SubqueryScan>()).subplan),
+            NodeTag::T_CustomScan | NodeTag::T_ForeignScan => {}
+            _ => open.extend([(*plan).lefttree, (*plan).righttree]),
+        }
+        Some(plan)
+    })
+}
+
+/// The place in the range table, from 1, into which a node inserts. Unique indexes and ON CONFLICT wait for running
+/// transactions themselves, with no snapshot.
+///
+/// # Safety
+/// A node of a plan.
+unsafe fn inserted_into(plan: *mut pg_sys::Plan) -> Option<usize> {
+    // SAFETY: the caller's promise; the tag says what it is.
+    let change = unsafe {
+        ((*plan).type_ == NodeTag::T_ModifyTable).then(|| &*plan.cast::<pg_sys::ModifyTable>())?
+    };
+    (change.operation == CmdType::CMD_INSERT).then_some(change.nominalRelation as usize)
+}
+
+/// The place that a node scans, if it may have [`conditions`].
+///
+/// # Safety
+/// A node of a plan.
+unsafe fn scanned_by(plan: *mut pg_sys::Plan) -> Option<usize> {
+    use NodeTag::{T_BitmapHeapScan, T_IndexOnlyScan, T_IndexScan, T_SeqScan};
+    // SAFETY: the caller's promise; the tag says what it is.
+    unsafe {
+        matches!((*plan).type_, T_SeqScan | T_IndexScan | T_IndexOnlyScan | T_BitmapHeapScan)
+            .then(|| (*plan.cast::<pg_sys::Scan>()).scanrelid as usize)
+    }
+}
+
+/// What a row must fulfil before a scan computes anything of it, in columns that every promised transaction has noted. An
+/// index is valid only when all who did not know it have ended.
+///
+/// # Safety
+/// It is [`scanned_by`] this node of a query with these parameters, which has locked the table.
+unsafe fn conditions(
+    plan: *mut pg_sys::Plan,
+    table: Oid,
+    parameters: pg_sys::ParamListInfo,
+) -> Vec<Condition> {
+    // SAFETY: the caller's promise; the tags say what the nodes are, and lists hold what they are said to.
+    unsafe {
+        let of = |list| cells(list).map(|cell| condition(cell.ptr_value.cast(), parameters));
+        match (*plan).type_ {
+            NodeTag::T_IndexScan => {
+                of((*plan.cast::<pg_sys::IndexScan>()).indexqualorig).flatten().collect()
+            }
+            NodeTag::T_BitmapHeapScan => {
+                of((*plan.cast::<pg_sys::BitmapHeapScan>()).bitmapqualorig).flatten().collect()
+            }
+            NodeTag::T_IndexOnlyScan => {
+                let scan = &*plan.cast::<pg_sys::IndexOnlyScan>();
+                let in_table = |one: Condition| {
+                    let entry = pg_sys::list_nth(scan.indextlist, i32::from(one.column) - 1);
+                    let column = column((*entry.cast::<pg_sys::TargetEntry>()).expr.cast())?;
+                    Some(Condition { column, ..one })
+                };
+                of(scan.recheckqual).flatten().filter_map(in_table).collect()
+            }
+            _ => {
+                // They are checked in this order, and another kind could fail for a row with other keys.
+                let mut all: Vec<_> = of((*plan).qual).map_while(|one| one).collect();
+                let relation = pg_sys::table_open(table, pg_sys::NoLock as i32);
+                let key = keys::primary(relation);
+                pg_sys::table_close(relation, pg_sys::NoLock as i32);
+                all.retain(|one| key.contains(&one.column));
+                all
+            }
+        }
+    }
+}
+
+/// What `column = value` or `column IN (...)` wants.
+///
+/// # Safety
+/// A condition of a scan, and the parameters of its query.
+unsafe fn condition(node: *mut pg_sys::Node, given: pg_sys::ParamListInfo) -> Option<Condition> {
+    // SAFETY: the caller's promise; the tags say what the nodes are. These operators have two arguments.
+    unsafe {
+        let sides = |function: Oid, collation, arguments| {
+            let is_equal = EQUAL.contains(&function.to_u32())
+                && (collation == pg_sys::InvalidOid
+                    || pg_sys::get_collation_isdeterministic(collation));
+            is_equal.then(|| [0, 1].map(|at| pg_sys::list_nth(arguments, at).cast()))
+        };
+        match tag(node) {
+            NodeTag::T_OpExpr => {
+                let call = &*node.cast::<pg_sys::OpExpr>();
+                let [one, other] = sides(call.opfuncid, call.inputcollid, call.args)?;
+                [(one, other), (other, one)].into_iter().find_map(|(left, right)| {
+                    let column = column(left)?;
+                    Some(Condition { column, values: smallvec![number(right, given)?] })
+                })
+            }
+            NodeTag::T_ScalarArrayOpExpr => {
+                let call =
+                    Some(&*node.cast::<pg_sys::ScalarArrayOpExpr>()).filter(|it| it.useOr)?;
+                let [left, right] = sides(call.opfuncid, call.inputcollid, call.args)?;
+                Some(Condition { column: column(left)?, values: numbers(bare(right), given)? })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// An expression without a cast that changes no byte.
+///
+/// # Safety
+/// It is part of a plan.
+unsafe fn bare(node: *mut pg_sys::Node) -> *mut pg_sys::Node {
+    // SAFETY: the caller's promise; the tag says what it is.
+    unsafe {
+        match tag(node) {
+            NodeTag::T_RelabelType => (*node.cast::<pg_sys::RelabelType>()).arg.cast(),
+            NodeTag::T_ArrayCoerceExpr => {
+                let cast = &*node.cast::<pg_sys::ArrayCoerceExpr>();
+                let keeps_elements = tag(bare(cast.elemexpr.cast())) == NodeTag::T_CaseTestExpr;
+                if keeps_elements { cast.arg.cast() } else { node }
+            }
+            _ => node,
+        }
+    }
+}
+
+/// The column that an expression is, if its values have numbers.
+///
+/// # Safety
+/// As [`bare`].
+unsafe fn column(node: *mut pg_sys::Node) -> Option<i16> {
+    // SAFETY: the caller's promise; the tag says what it is.
+    let column = unsafe {
+        let node = bare(node);
+        (tag(node) == NodeTag::T_Var).then(|| &*node.cast::<pg_sys::Var>())?
+    };
+    keys::has_numbers(column.vartype).then_some(column.varattno)
+}
+
+/// The [`keys::number`] of a constant or a parameter.
+///
+/// # Safety
+/// As [`value`].
+unsafe fn number(node: *mut pg_sys::Node, given: pg_sys::ParamListInfo) -> Option<u64> {
+    const WIDER: [u32; 3] = [pg_sys::F_INT4_INT2, pg_sys::F_INT8_INT2, pg_sys::F_INT8_INT4];
+    // SAFETY: the caller's promise; the tag says what it is, and these casts have one argument.
+    unsafe {
+        let call = (tag(node) == NodeTag::T_FuncExpr).then(|| &*node.cast::<pg_sys::FuncExpr>());
+        let cast = call.filter(|call| WIDER.contains(&call.funcid.to_u32()));
+        let node = cast.map_or(node, |cast| pg_sys::list_nth(cast.args, 0).cast());
+        value(node, given).and_then(|(kind, value)| keys::number(kind, value))
+    }
+}
+
+/// Those of an array's elements.
+///
+/// # Safety
+/// As [`value`]; it gives an array.
+unsafe fn numbers(
+    node: *mut pg_sys::Node,
+    given: pg_sys::ParamListInfo,
+) -> Option<SmallVec<[u64; 2]>> {
+    // SAFETY: the caller's promise; the tag says what it is. The array is read in its flat form, which may be a copy.
+    unsafe {
+        let all: Option<SmallVec<_>> = if tag(node) == NodeTag::T_ArrayExpr {
+            let list = cells((*node.cast::<pg_sys::ArrayExpr>()).elements);
+            list.take(MOST_VALUES + 1).map(|cell| number(cell.ptr_value.cast(), given)).collect()
+        } else {
+            let stored = value(node, given)?.1.cast_mut_ptr();
+            let array = pg_sys::pg_detoast_datum(stored).cast::<pg_sys::ArrayType>();
+            let each = pg_sys::array_create_iterator(array, 0, core::ptr::null_mut());
+            let (mut element, mut is_null) = (Datum::null(), false);
+            let next = || {
+                pg_sys::array_iterate(each, &raw mut element, &raw mut is_null)
+                    .then(|| (!is_null).then(|| keys::number((*array).elemtype, element))?)
+            };
+            let all = core::iter::from_fn(next).take(MOST_VALUES + 1).collect();
+            pg_sys::array_free_iterator(each);
+            if array.cast() != stored {
+                pg_sys::pfree(array.cast());
+            }
+            all
+        };
+        all.filter(|all| all.len() <= MOST_VALUES)
+    }
+}
+
+/// The type and the value of a constant or a parameter, unless it is null.
+///
+/// # Safety
+/// An expression of a query with these parameters.
+unsafe fn value(node: *mut pg_sys::Node, given: pg_sys::ParamListInfo) -> Option<(Oid, Datum)> {
+    // SAFETY: the caller's promise; the tags say what the nodes are. Variables of PL/pgSQL are fetched as the planner does
+    // it: one that could raise an error comes without a type.
+    unsafe {
+        let node = bare(node);
+        match tag(node) {
+            NodeTag::T_Const => {
+                let value = &*node.cast::<pg_sys::Const>();
+                (!value.constisnull).then_some((value.consttype, value.constvalue))
+            }
+            NodeTag::T_Param => {
+                let (wanted, list) = (&*node.cast::<pg_sys::Param>(), given.as_ref()?);
+                if wanted.paramkind != pg_sys::ParamKind::PARAM_EXTERN
+                    || !(1..=list.numParams).contains(&wanted.paramid)
+                {
+                    return None;
+                }
+                let mut room = pg_sys::ParamExternData::default();
+                let one = match list.paramFetch {
+                    Some(fetch) => crate::ffi::pg_guard_ffi_boundary(|| {
+                        *fetch(given, wanted.paramid, true, &raw mut room)
+                    }),
+                    None => *list.params.as_ptr().add(wanted.paramid as usize - 1),
+                };
+                (!one.isnull && one.ptype == wanted.paramtype).then_some((one.ptype, one.value))
+            }
+            _ => None,
+        }
+    }
+}

@@ -43,6 +43,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     calls: hook::access::calls,
     writes: hook::access::writes,
     verify_address: addresses::verify,
+    await_postponed: hook::readers::await_postponed,
     await_promised: hook::readers::await_promised,
     await_causes: worker::await_causes,
     begins: hook::commit::begins,

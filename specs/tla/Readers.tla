@@ -1,9 +1,10 @@
 ------------------------------- MODULE Readers -------------------------------
 (***************************************************************************)
 (* Readers wait for what their node has promised, and a client is told as  *)
-(* soon as its origin shows the commit (ADR 0123).  All transactions change *)
-(* what all readers read.  How one is decided is Commit's and Settlement's  *)
-(* business: here it is one step.                                           *)
+(* soon as its origin shows the commit (ADR 0123).  Readers read what each  *)
+(* transaction changes, at once or one after the other with one snapshot.   *)
+(* How one is decided is Commit's and Settlement's business: here it is one *)
+(* step.                                                                    *)
 (***************************************************************************)
 
 CONSTANTS Nodes, Txs, Broken
@@ -119,13 +120,22 @@ Answer(q) ==
 (* What was asked for an earlier reader counts for nothing, and is kept only where that is broken. *)
 Earlier(all) == IF Breaks("AnswerNamesQuestion") THEN {<<q[1], FALSE>> : q \in all} ELSE {}
 
+IsAwaited(t) == t \notin shown[reader.on] /\ outcome[t] # "abort" /\ \A q \in answers : q[1] # t
+
+(* It reads the rows of one, and a function those of the others later.  What it has not seen then stays hidden. *)
+ReadPart(t) ==
+  /\ t \in reader.awaits /\ ~IsAwaited(t)
+  /\ reader' = [reader EXCEPT !.sees = @ \cup ({t} \cap shown[reader.on]),
+                              !.awaits = (IF Breaks("KeepsItsList") THEN Promised(reader.on) ELSE @) \ {t}]
+  /\ UNCHANGED <<txVars, shown, moved, acked, questions, answers>>
+
 (* It sees its snapshot and those that it has waited for, and nothing else that has come meanwhile. *)
 Read ==
   LET here == shown[reader.on]
       more == IF Breaks("NothingElse") THEN here ELSE reader.awaits \cap here
   IN
   /\ reader.is = "waits"
-  /\ \A t \in reader.awaits : t \in here \/ outcome[t] = "abort" \/ \E q \in answers : q[1] = t
+  /\ \A t \in reader.awaits : ~IsAwaited(t)
   /\ reader' = [Idle EXCEPT !.is = "done", !.sees = reader.sees \cup more, !.owed = reader.owed]
   /\ questions' = Earlier(questions) /\ answers' = Earlier(answers)
   /\ UNCHANGED <<txVars, shown, moved, acked>>
@@ -137,7 +147,7 @@ Leave ==
 
 Next ==
   \/ \E t \in Txs : \/ Announce(t) \/ Tell(t) \/ Abort(t) \/ Acknowledge(t) \/ Restart(t) \/ Settle(t) \/ Ask(t)
-                    \/ \E n \in Nodes : Vote(n, t) \/ Show(n, t)
+                    \/ ReadPart(t) \/ \E n \in Nodes : Vote(n, t) \/ Show(n, t)
   \/ Read \/ Leave \/ \E n \in Nodes : Come(n)
   \/ \E q \in questions : Answer(q)
 

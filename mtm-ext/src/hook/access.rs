@@ -355,7 +355,7 @@ fn refuse_old_snapshot(about: &dyn Fn() -> About) {
     }
 }
 
-fn refuse_became_online() -> ! {
+pub(super) fn refuse_became_online() -> ! {
     OLD_SNAPSHOT.set(statement_hooks::transaction());
     report::error(
         PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,

@@ -2,7 +2,7 @@
 //! (specs/adr/0123). What that is says [`mtm_node::Node::promised`].
 
 use super::access;
-use crate::pg::callbacks::{About, IsSafe, Waited};
+use crate::pg::callbacks::{About, IsSafe, Postponed, Waited};
 use crate::pg::shmem::{self, Awaited, Backend, NodeState};
 use crate::pg::{proc, session, xact};
 use crate::transaction::group_record;
@@ -25,8 +25,14 @@ struct Look {
     promises: u64,
     /// With the transactions' numbers in this server.
     awaited: Vec<(Awaited, Option<u32>)>,
-    /// There is more, which changes other rows.
-    others: bool,
+    /// What changes other rows.
+    postponed: Option<Postponed>,
+}
+
+impl Look {
+    fn names(&self) -> Vec<Awaited> {
+        self.awaited.iter().map(|(awaited, _)| *awaited).collect()
+    }
 }
 
 /// Something is about to read these `rows`. `take` takes the snapshot together with the list of what is promised.
@@ -44,7 +50,7 @@ pub fn await_promised(rows: &Reads, take: &mut dyn FnMut(), is_safe: IsSafe<'_>)
     if is_safe.is_none() && header.settled.load(Ordering::Acquire) == promises {
         take();
         if header.promises.load(Ordering::Acquire) == promises {
-            return Some(Waited { numbers: Vec::new(), known: Some(promises) });
+            return Some(Waited { numbers: Vec::new(), known: Some(promises), postponed: None });
         }
     }
     // Who does not know that readers wait lets its clients wait.
@@ -59,30 +65,38 @@ pub fn await_promised(rows: &Reads, take: &mut dyn FnMut(), is_safe: IsSafe<'_>)
             proc::check_interrupts();
             // This node's own may be serializable, and must not be added to a snapshot that is safe without them.
             if look.awaited.iter().any(|(awaited, _)| matches!(awaited, Awaited::Hidden(..))) {
-                wait(&look);
+                wait(look.came, look.names());
                 continue;
             }
             if !is_safe() {
                 continue;
             }
         }
-        let passed = !look.awaited.is_empty() && wait(&look);
+        let passed = !look.awaited.is_empty() && wait(look.came, look.names());
         let is_lost =
             |(awaited, number): &(Awaited, Option<u32>)| number.is_none() && has_ended(*awaited);
         if !look.awaited.iter().any(is_lost) {
             let numbers = look.awaited.iter().filter_map(|(_, number)| *number).collect();
-            let known = (!look.others && !passed).then_some(look.promises);
-            return Some(Waited { numbers, known });
+            let known = (look.postponed.is_none() && !passed).then_some(look.promises);
+            return Some(Waited { numbers, known, postponed: look.postponed });
         }
         // There was no room to note a number: what was waited for is in a younger snapshot.
+    }
+}
+
+/// Rows of these are about to be read with the snapshot that has postponed them.
+pub fn await_postponed(postponed: &Postponed) {
+    wait(postponed.came, postponed.all.iter().map(|(awaited, ..)| *awaited).collect());
+    // A donor may have given them to this node anew, under numbers that the snapshot cannot show.
+    if access::serves().1 != postponed.recovered_into {
+        access::refuse_became_online();
     }
 }
 
 /// All that the origin of a transaction which has arrived may have seen, and is not committed here.
 fn causes() -> Vec<Awaited> {
     let waited_for = identity::of_protocol(Protocol::THIRD);
-    let look = shmem::node(|state| look(state, &Reads::ALL, waited_for));
-    look.awaited.into_iter().map(|(awaited, _)| awaited).collect()
+    shmem::node(|state| look(state, &Reads::ALL, waited_for)).names()
 }
 
 /// Those of them that must be committed before it is applied. Schema changes: its rows need them, and so does who is to see
@@ -166,23 +180,30 @@ fn look(state: &mut NodeState, rows: &Reads, waited_for: NodeSet) -> Look {
             all.push((awaited, changes));
         }
     }
-    let n = all.len();
-    if n == 0 {
+    if all.is_empty() {
         shmem::header().settled.store(promises, Ordering::Release);
     }
-    all.retain(|(_, changes)| changes.as_ref().is_none_or(|(_, changed)| rows.meet(changed)));
-    let others = all.len() < n;
-    all.retain(|(one, _)| !matches!(one, Awaited::Named(gid) if !waited_for.contains(gid.origin)));
-    let awaited = all.into_iter().map(|(one, changes)| (one, changes.map(|(n, _)| n))).collect();
-    Look { came, promises, awaited, others }
+    let (mut awaited, mut others) = (Vec::new(), Vec::new());
+    for (one, changes) in all {
+        match changes {
+            _ if matches!(one, Awaited::Named(gid) if !waited_for.contains(gid.origin)) => {}
+            Some((number, changed)) if !rows.meet(&changed) => others.push((one, number, changed)),
+            _ => awaited.push((one, changes.map(|(number, _)| number))),
+        }
+    }
+    let postponed = state.node().filter(|_| !others.is_empty()).map(|node| Postponed {
+        came,
+        recovered_into: node.recovered_into(),
+        all: others,
+    });
+    Look { came, promises, awaited, postponed }
 }
 
-/// Returns when all have ended, or were not decided when somebody asked: whether there were such.
-fn wait(look: &Look) -> bool {
-    let mut left: Vec<Awaited> = look.awaited.iter().map(|(awaited, _)| *awaited).collect();
+/// Returns when all have ended, or were not decided when somebody asked after this reader `came`: whether there were such.
+fn wait(came: Instant, mut left: Vec<Awaited>) -> bool {
     let mut passed = false;
     loop {
-        passed |= wait_unless(look.came, &mut left, || !access::serves().0);
+        passed |= wait_unless(came, &mut left, || !access::serves().0);
         if left.is_empty() {
             return passed;
         }

@@ -3,9 +3,10 @@
 
 use super::bgworker::Kind;
 use super::conn::{Conn, ConnError};
-use mtm_core::{Gid, LocalXid, NodeId};
+use super::shmem::Awaited;
+use mtm_core::{GenNum, Gid, Instant, LocalXid, NodeId};
 use mtm_node::lock_manager::{Purpose, Row, Strength};
-use mtm_node::reach::Reads;
+use mtm_node::reach::{Reach, Reads};
 use mtm_node::user::{Name, User};
 use mtm_paxos::commit::Decree;
 use std::sync::OnceLock;
@@ -26,6 +27,8 @@ pub struct Callbacks {
     /// Something is about to read these rows: waits for what this node has promised to commit there. Takes
     /// the snapshot together with the list of that. `None`, and no snapshot, if nothing waits here.
     pub await_promised: fn(&Reads, &mut dyn FnMut(), IsSafe<'_>) -> Option<Waited>,
+    /// More is about to be read with that snapshot: waits for these, too.
+    pub await_postponed: fn(&Postponed),
     /// A query has missed a row for a transaction that is applied: whether it may find it after this wait.
     pub await_causes: fn() -> bool,
     /// A COMMIT begins: the transaction's number, if others have to agree to it.
@@ -158,6 +161,19 @@ pub struct Waited {
     pub numbers: Vec<u32>,
     /// So many promises had been given, and nothing is left of them.
     pub known: Option<u64>,
+    /// What was not waited for, since it changes other rows.
+    pub postponed: Option<Postponed>,
+}
+
+/// Transactions that were promised when a snapshot was taken.
+#[derive(Debug)]
+pub struct Postponed {
+    /// When that was.
+    pub came: Instant,
+    /// See [`mtm_node::Node::recovered_into`].
+    pub recovered_into: GenNum,
+    /// With their numbers in this server, and what they change.
+    pub all: Vec<(Awaited, u32, Reach)>,
 }
 
 /// For a `DEFERRABLE` reader: waits until it is known whether the snapshot that was just taken can be kept.

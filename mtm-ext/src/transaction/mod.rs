@@ -11,6 +11,7 @@ pub mod lock_record;
 pub mod log_messages;
 pub mod notify;
 pub mod other_databases;
+mod partial_snapshots;
 pub mod peer_sessions;
 pub mod prepare_name;
 pub mod prepare_reservation;

@@ -1,13 +1,18 @@
 //! Readers wait for what this node has promised to commit (specs/adr/0123), and their snapshots show it.
 //!
 //! The server takes a statement's snapshot before it calls any hook. So the snapshot is brought up to date in
-//! place, once, before anything is read with it: whoever holds it has the new contents. Its `xmin` stays as it
+//! place, before anything is read with it: whoever holds it has the new contents. Its `xmin` stays as it
 //! was. It is only a shortcut for "ended before", so an older one is as right, and the heap in which the server
 //! orders snapshots by it stays in order.
+//!
+//! A query waits only for what changes its own rows. Before a function reads others with the same snapshot, that comes to
+//! show more of what was promised when it was taken.
 
+use super::partial_snapshots::{self, Partial};
 use super::{statement_hooks, values_lists};
+use crate::pg::callbacks::Postponed;
 use crate::pg::parse::{look_up, written_relations};
-use crate::pg::{callbacks, catalog, next_hook, shmem, sqlrun};
+use crate::pg::{callbacks, catalog, next_hook, rights, shmem, sqlrun};
 use crate::rows::lookups;
 use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int};
@@ -19,8 +24,10 @@ use pgrx::pg_sys::{self, NodeTag, TransactionId};
 /// Something reads with this snapshot: it stays what it is, also for functions that read with that of the
 /// query that calls them. A copy begins with 0, and the server uses the field in its own variables only.
 const USED: u64 = u64::MAX;
-/// The first query with this snapshot prepares its functions, and has not read yet.
+/// The first query with this snapshot names nothing to wait for. It prepares its functions, and has not read yet.
 const BEGINS: u64 = USED - 1;
+/// It is one of the [`partial_snapshots`].
+const PARTIAL: u64 = USED - 2;
 /// The server's functions that read tables which no plan names, with the snapshot of their caller, or hand that on.
 pub(crate) const READERS: [u32; 12] = [
     pg_sys::F_QUERY_TO_XML,
@@ -95,11 +102,9 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
             (*(*desc).snapshot).snapXactCompletionCount = BEGINS;
         }
         next_hook::start(PREVIOUS, desc, flags);
-        if is_first {
-            let was = core::mem::replace(&mut (*(*desc).snapshot).snapXactCompletionCount, USED);
-            if was == BEGINS && has_news() {
-                before_first_row(desc);
-            }
+        if is_first && (*(*desc).snapshot).snapXactCompletionCount == BEGINS {
+            (*(*desc).snapshot).snapXactCompletionCount = USED;
+            before_first_row(desc);
         }
     }
 }
@@ -121,7 +126,7 @@ unsafe extern "C-unwind" fn before_first_row(desc: *mut pg_sys::QueryDesc) {
     // SAFETY: a query that has been started, and is the first with its snapshot.
     unsafe {
         if values_lists::call(&*desc, may_read) {
-            bring_up_to_date((*desc).snapshot, false, || Some(Reads::ALL));
+            bring_up_to_date((*desc).snapshot, false, &Reads::NO_ROWS);
         }
     }
 }
@@ -133,6 +138,14 @@ fn may_read(function: pg_sys::Oid) -> bool {
         // For who restores to there.
         || function.to_u32() == pg_sys::F_PG_CREATE_RESTORE_POINT
         || OF_LARGE_OBJECTS.contains(&function.to_u32())
+}
+
+/// Whether it may do so without a query, which would wait itself.
+fn reads_directly(function: pg_sys::Oid) -> bool {
+    may_read(function)
+        && rights::author(function).is_some_and(|author| author.is_in_c)
+        // SAFETY: a cache look-up of a function that exists.
+        && unsafe { pg_sys::func_volatile(function) } as u8 != pg_sys::PROVOLATILE_IMMUTABLE
 }
 
 /// Returns whether the query may yet have to wait for more tables, by the functions that it prepares.
@@ -165,9 +178,14 @@ unsafe fn await_locks(query: &pg_sys::QueryDesc) {
 
 /// Waits as a reader of these rows, for somebody who finds them by no snapshot.
 fn await_ends(rows: &Reads) {
-    if has_news() && !sqlrun::is_own() && statement_hooks::serves_client() {
+    if has_news() && is_clients() {
         (callbacks::callbacks().await_promised)(rows, &mut || (), None);
     }
+}
+
+/// Whether what is about to read is neither a query of ours, nor in a process of ours.
+fn is_clients() -> bool {
+    !sqlrun::is_own() && statement_hooks::serves_client()
 }
 
 /// Before a utility statement. What runs a query passes the other hook, with the snapshot that this one has.
@@ -177,6 +195,7 @@ fn await_ends(rows: &Reads) {
 pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
     // SAFETY: the caller's promise; the tag says what the node is.
     unsafe {
+        let keeps = statement_hooks::keeps_its_snapshot();
         let reads = match (*statement).type_ {
             NodeTag::T_VariableSetStmt => {
                 let name = (*statement.cast::<pg_sys::VariableSetStmt>()).name;
@@ -184,12 +203,12 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
                     // One that came from another session stays what it is.
                     SETTLED.set(statement_hooks::transaction());
                 }
-                false
+                None
             }
-            NodeTag::T_TransactionStmt => false,
+            NodeTag::T_TransactionStmt => None,
             NodeTag::T_VacuumStmt => {
                 await_ends(&Reads::ALL);
-                statement_hooks::keeps_its_snapshot()
+                keeps.then_some(Reads::ALL)
             }
             NodeTag::T_FetchStmt => {
                 let cursor =
@@ -200,22 +219,23 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
                 if let Some(query) = ready.and_then(|one| one.queryDesc.as_ref()) {
                     await_locks(query);
                 }
-                statement_hooks::keeps_its_snapshot()
+                keeps.then_some(Reads::ALL)
             }
             // The only snapshot of a transaction cannot be taken again once that has written something.
-            _ if statement_hooks::keeps_its_snapshot() => true,
+            _ if keeps => Some(Reads::ALL),
             NodeTag::T_CopyStmt => {
                 let copy = &*statement.cast::<pg_sys::CopyStmt>();
-                !copy.is_from
-                    || (!copy.relation.is_null() && calls_functions(look_up(copy.relation)))
+                match copy.is_from {
+                    true => (!copy.relation.is_null() && calls_functions(look_up(copy.relation)))
+                        .then_some(Reads::NO_ROWS),
+                    false => Some(Reads::ALL),
+                }
             }
-            NodeTag::T_CallStmt => true,
-            _ => false,
+            NodeTag::T_CallStmt => Some(Reads::NO_ROWS),
+            _ => None,
         };
-        if reads && pg_sys::ActiveSnapshotSet() {
-            before(pg_sys::GetActiveSnapshot(), statement_hooks::keeps_its_snapshot(), || {
-                Some(Reads::ALL)
-            });
+        if reads.is_some() && pg_sys::ActiveSnapshotSet() {
+            before(pg_sys::GetActiveSnapshot(), keeps, || reads);
         }
     }
 }
@@ -225,23 +245,26 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
 pub(crate) fn before_function(function: pg_sys::Oid) {
     // SAFETY: variables of this process; the server holds the active snapshot.
     unsafe {
-        let keeps = statement_hooks::keeps_its_snapshot();
+        if !pg_sys::ActiveSnapshotSet() {
+            return;
+        }
+        let (snapshot, keeps) =
+            (pg_sys::GetActiveSnapshot(), statement_hooks::keeps_its_snapshot());
         if (keeps || OF_LARGE_OBJECTS.contains(&function.to_u32()))
             && pg_sys::ActivePortal.is_null()
-            && pg_sys::ActiveSnapshotSet()
         {
-            before(pg_sys::GetActiveSnapshot(), keeps, || Some(Reads::ALL));
-        } else if pg_sys::ActiveSnapshotSet()
-            && (*pg_sys::GetActiveSnapshot()).snapXactCompletionCount == BEGINS
-            && may_read(function)
-        {
-            (*pg_sys::GetActiveSnapshot()).snapXactCompletionCount = USED;
-            bring_up_to_date(pg_sys::GetActiveSnapshot(), false, || Some(Reads::ALL));
+            before(snapshot, keeps, || Some(Reads::ALL));
+        } else if (*snapshot).snapXactCompletionCount == BEGINS && may_read(function) {
+            (*snapshot).snapXactCompletionCount = USED;
+            bring_up_to_date(snapshot, false, &Reads::NO_ROWS);
+        }
+        if (*snapshot).snapXactCompletionCount == PARTIAL && reads_directly(function) {
+            show_more(snapshot, &Reads::ALL);
         }
     }
 }
 
-/// Returns whether the snapshot is for one statement, and nothing has used it before.
+/// Returns whether a statement's snapshot may lack something, and is left so since there are no `rows`.
 ///
 /// # Safety
 /// Something is about to read with this snapshot, which the server holds until then; `keeps` says that it is the
@@ -256,17 +279,28 @@ unsafe fn before(
         if snapshot.is_null()
             || (*snapshot).snapshot_type != pg_sys::SnapshotType::SNAPSHOT_MVCC
             || !(*snapshot).copied
-            || core::mem::replace(&mut (*snapshot).snapXactCompletionCount, USED) >= BEGINS
         {
             return false;
         }
+        if (*snapshot).snapXactCompletionCount == PARTIAL {
+            rows().inspect(|rows| show_more(snapshot, rows));
+            return false;
+        }
+        if core::mem::replace(&mut (*snapshot).snapXactCompletionCount, USED) >= BEGINS {
+            return false;
+        }
         if !keeps {
-            bring_up_to_date(snapshot, false, rows);
-            return true;
+            if may_lack(snapshot) {
+                let Some(rows) = rows() else { return true };
+                bring_up_to_date(snapshot, false, &rows);
+            }
+            return false;
         }
         // A subscriber copies tables with the snapshot of its slot: what comes later it gets from there.
         if SETTLED.get() != statement_hooks::transaction() && !pg_sys::am_walsender {
-            bring_up_to_date(snapshot, true, rows);
+            if may_lack(snapshot) {
+                bring_up_to_date(snapshot, true, &Reads::ALL);
+            }
             // Not before: a wait that is cancelled within a savepoint has settled nothing.
             SETTLED.set(statement_hooks::transaction());
         }
@@ -274,24 +308,23 @@ unsafe fn before(
     }
 }
 
+/// Whether a snapshot may lack something that was promised, and can be brought up to date.
+///
 /// # Safety
-/// As [`before`]; nothing was read with the snapshot yet.
-unsafe fn bring_up_to_date(
-    snapshot: pg_sys::Snapshot,
-    keeps: bool,
-    rows: impl FnOnce() -> Option<Reads>,
-) {
+/// As [`before`].
+unsafe fn may_lack(snapshot: pg_sys::Snapshot) -> bool {
+    // SAFETY: the caller's promise.
+    has_news()
+        && is_clients()
+        && unsafe { !pg_sys::IsInParallelMode() && !(*snapshot).takenDuringRecovery }
+}
+
+/// # Safety
+/// It [`may_lack`] something, and nothing was read with it yet.
+unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: &Reads) {
     // SAFETY: the caller's promise.
     unsafe {
-        if !has_news()
-            || sqlrun::is_own()
-            || !statement_hooks::serves_client()
-            || pg_sys::IsInParallelMode()
-            || (*snapshot).takenDuringRecovery
-        {
-            return;
-        }
-        let Some(rows) = (if keeps { Some(Reads::ALL) } else { rows() }) else { return };
+        let rows = if partial_snapshots::has_room(snapshot) { rows } else { &Reads::ALL };
         // The server itself waits for a snapshot that is safe: not under a lock. It counts if it is the one that was
         // taken with the list of what is promised.
         let defers = keeps && is_serializable() && pg_sys::XactDeferrable && pg_sys::XactReadOnly;
@@ -305,7 +338,7 @@ unsafe fn bring_up_to_date(
             })
         };
         let is_safe = defers.then_some::<&dyn Fn() -> bool>(&is_safe);
-        let waited = (callbacks::callbacks().await_promised)(&rows, &mut take, is_safe);
+        let waited = (callbacks::callbacks().await_promised)(rows, &mut take, is_safe);
         let Some((waited, (mut contents, mut overflowed, next))) = waited.zip(fresh.take()) else {
             return;
         };
@@ -314,15 +347,7 @@ unsafe fn bring_up_to_date(
         }
         let mut ended = waited.numbers;
         ended.retain(|xid| is_committed(*xid));
-        if !ended.is_empty() {
-            let top = |xid| pg_sys::SubTransGetTopmostTransaction(TransactionId::from(xid));
-            contents.show(&ended, next, |xid| top(xid).into_inner());
-            // Parallel workers and other sessions copy a snapshot into the room that the server has for one.
-            overflowed |= contents.parts.len() > pg_sys::GetMaxSnapshotSubxidCount() as usize;
-            if overflowed {
-                contents.parts.clear();
-            }
-        }
+        show(&mut contents, &mut overflowed, &ended, next);
         renew(snapshot, &contents, overflowed);
         if keeps {
             let first = pg_sys::GetTransactionSnapshot();
@@ -330,7 +355,60 @@ unsafe fn bring_up_to_date(
             if pg_sys::ActiveSnapshotSet() && pg_sys::GetActiveSnapshot() != snapshot {
                 renew(pg_sys::GetActiveSnapshot(), &contents, overflowed);
             }
+        } else if let Some(postponed) = waited.postponed.filter(|_| *rows != Reads::ALL) {
+            partial_snapshots::note(snapshot, Partial { postponed, next });
+            (*snapshot).snapXactCompletionCount = PARTIAL;
         }
+    }
+}
+
+/// These rows are about to be read with a snapshot, too. What it comes to show for that has changed none that were read
+/// before, so no query that runs with it notices.
+///
+/// # Safety
+/// As [`before`]; it is [`PARTIAL`].
+unsafe fn show_more(snapshot: pg_sys::Snapshot, rows: &Reads) {
+    if !is_clients() {
+        return;
+    }
+    let Partial { postponed, next } = &*partial_snapshots::of(snapshot);
+    // One that has ended has not noted its keys for an index that was made since.
+    let is_due = |(_, xid, changed): &(_, u32, Reach)| rows.meet(changed) || !is_running(*xid);
+    let (due, later): (Vec<_>, Vec<_>) = postponed.all.iter().copied().partition(is_due);
+    if due.is_empty() {
+        return;
+    }
+    let mut ended: Vec<u32> = due.iter().map(|(_, xid, _)| *xid).collect();
+    (callbacks::callbacks().await_postponed)(&Postponed { all: due, ..*postponed });
+    // What is not decided by now stays hidden for good.
+    ended.retain(|xid| is_committed(*xid));
+    // SAFETY: the caller's promise.
+    unsafe {
+        let (mut contents, mut overflowed) = (contents(&*snapshot), (*snapshot).suboverflowed);
+        show(&mut contents, &mut overflowed, &ended, *next);
+        renew(snapshot, &contents, overflowed);
+        if later.is_empty() {
+            (*snapshot).snapXactCompletionCount = USED;
+        }
+    }
+    let postponed = Postponed { all: later, ..*postponed };
+    partial_snapshots::note(snapshot, Partial { postponed, next: *next });
+}
+
+/// [`Contents::show`], in what a snapshot says that this transaction holds.
+unsafe fn show(contents: &mut Contents, overflowed: &mut bool, committed: &[u32], next: u32) {
+    if committed.is_empty() {
+        return;
+    }
+    // SAFETY: the server knows the parents of all numbers from that snapshot's `xmin` on.
+    unsafe {
+        let top = |xid| pg_sys::SubTransGetTopmostTransaction(TransactionId::from(xid));
+        contents.show(committed, next, |xid| top(xid).into_inner());
+        // Parallel workers and other sessions copy a snapshot into the room that the server has for one.
+        *overflowed |= contents.parts.len() > pg_sys::GetMaxSnapshotSubxidCount() as usize;
+    }
+    if *overflowed {
+        contents.parts.clear();
     }
 }
 
@@ -342,16 +420,20 @@ fn is_serializable() -> bool {
 /// Whether whoever looks sees what the transaction has written. One that still runs must never be shown: the
 /// server would take it for rolled back.
 fn is_committed(xid: u32) -> bool {
-    let xid = TransactionId::from(xid);
-    // SAFETY: look-ups in shared memory and in the commit log, in this order as everywhere in the server.
-    unsafe { !pg_sys::TransactionIdIsInProgress(xid) && pg_sys::TransactionIdDidCommit(xid) }
+    // SAFETY: a look-up in the commit log, behind that in shared memory as everywhere in the server.
+    !is_running(xid) && unsafe { pg_sys::TransactionIdDidCommit(xid.into()) }
+}
+
+fn is_running(xid: u32) -> bool {
+    // SAFETY: a look-up in shared memory.
+    unsafe { pg_sys::TransactionIdIsInProgress(xid.into()) }
 }
 
 /// What a snapshot says that is taken now, whether it does not know all subtransactions, and the first number
 /// that no transaction had just before.
 unsafe fn latest(keeps: bool) -> (Contents, bool, u32) {
     // SAFETY: in a transaction with a snapshot, which has read nothing yet if it `keeps` its only one. The
-    // server's own variable is copied at once; its arrays hold as much as it says.
+    // server's own variable is copied at once.
     unsafe {
         let next = pg_sys::ReadNextTransactionId().into_inner();
         pg_sys::InvalidateCatalogSnapshot();
@@ -359,18 +441,24 @@ unsafe fn latest(keeps: bool) -> (Contents, bool, u32) {
             true => begin_again(),
             false => pg_sys::GetLatestSnapshot(),
         };
-        let numbers = |from: *const TransactionId, n: usize| match n {
-            0 => Vec::new(),
-            n => core::slice::from_raw_parts(from, n).iter().map(|x| x.into_inner()).collect(),
-        };
-        let fresh = &*fresh;
-        let parts = if fresh.suboverflowed { 0 } else { fresh.subxcnt as usize };
-        let contents = Contents {
-            end: fresh.xmax.into_inner(),
-            running: numbers(fresh.xip, fresh.xcnt as usize),
-            parts: numbers(fresh.subxip, parts),
-        };
-        (contents, fresh.suboverflowed, next)
+        (contents(&*fresh), (*fresh).suboverflowed, next)
+    }
+}
+
+/// What one of the server's MVCC snapshots says.
+unsafe fn contents(snapshot: &pg_sys::SnapshotData) -> Contents {
+    let numbers = |from: *const TransactionId, n: usize| match n {
+        0 => Vec::new(),
+        n => {
+            // SAFETY: its arrays hold as much as it says.
+            unsafe { core::slice::from_raw_parts(from, n) }.iter().map(|x| x.into_inner()).collect()
+        }
+    };
+    let parts = if snapshot.suboverflowed { 0 } else { snapshot.subxcnt as usize };
+    Contents {
+        end: snapshot.xmax.into_inner(),
+        running: numbers(snapshot.xip, snapshot.xcnt as usize),
+        parts: numbers(snapshot.subxip, parts),
     }
 }
 
@@ -387,7 +475,7 @@ unsafe fn begin_again() -> pg_sys::Snapshot {
     }
 }
 
-/// Brings a snapshot up to date with which nothing was read yet.
+/// Gives a snapshot contents that say the same of all that was read with it.
 unsafe fn renew(snapshot: pg_sys::Snapshot, contents: &Contents, overflowed: bool) {
     // SAFETY: a copy that snapmgr.c has made, of this process: nobody looks at it beside us. What it points to
     // lives as long as the transaction.
@@ -418,18 +506,18 @@ unsafe fn renew(snapshot: pg_sys::Snapshot, contents: &Contents, overflowed: boo
     }
 }
 
-/// What a query may read. `None` for who looks at the cluster or at catalogs, or only inserts.
+/// What a query waits for. `None` for who looks at the cluster or at catalogs, or only inserts.
 unsafe fn read_by(query: &pg_sys::QueryDesc) -> Option<Reads> {
     let plan = query.plannedstmt;
     // SAFETY: a query that is about to begin.
     unsafe {
-        if shares_its_snapshot(query) {
-            Some(Reads::ALL)
-        } else if names_functions(plan) {
-            (!statement_hooks::only_looks(plan)).then_some(Reads::ALL)
-        } else {
-            lookups::names_data(&*plan).then(|| lookups::read_by(query))
-        }
+        let reads = match names_functions(plan) {
+            // Nobody waits in a parallel worker.
+            true if (*plan).parallelModeNeeded => return Some(Reads::ALL),
+            true => !statement_hooks::only_looks(plan),
+            false => lookups::names_data(&*plan),
+        };
+        (reads || shares_its_snapshot(query)).then(|| lookups::read_by(query))
     }
 }
 
@@ -443,8 +531,7 @@ unsafe fn names_functions(plan: *const pg_sys::PlannedStmt) -> bool {
     }
 }
 
-/// Whether other queries, which are not in its plan, may read with the snapshot of this one. These cannot wait
-/// any more.
+/// Whether other queries, which are not in its plan, may read with the snapshot of this one.
 unsafe fn shares_its_snapshot(desc: *const pg_sys::QueryDesc) -> bool {
     // SAFETY: a query that is about to begin; the tables that it changes are locked, and its lists hold what
     // they are said to.

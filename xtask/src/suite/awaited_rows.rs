@@ -2,14 +2,18 @@
 
 use super::arena::Arena;
 use super::checks;
-use super::fresh_reads::while_promised;
+use super::fresh_reads::{await_promise, while_promised};
 use crate::cluster::{Cluster, Kind};
+use crate::server::DATABASE;
 use crate::session::Session;
+
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 
 checks!("awaited_rows":
     each_scan_waits_for_its_keys,
+    functions_wait_for_what_they_read,
+    what_a_function_has_not_seen_stays_hidden,
 );
 
 /// Gives `check` a cluster that leaves no frozen node out, a writer on node 1 and a reader on node 2 who asks it for nothing.
@@ -101,5 +105,84 @@ fn each_scan_waits_for_its_keys(a: &Arena) -> Result<()> {
                 "INSERT INTO n VALUES (0, #) ON CONFLICT (tenant, id) DO UPDATE SET owner = 9";
             waits_by_key(reader, upsert, &["1", "6"])
         })
+    })
+}
+
+/// Runs a query with its caller's snapshot.
+const READ: &str = "CREATE FUNCTION read(query text) RETURNS int LANGUAGE plpgsql STABLE
+    AS 'DECLARE v int; BEGIN EXECUTE query INTO v; RETURN v; END'";
+
+fn functions_wait_for_what_they_read(a: &Arena) -> Result<()> {
+    let tables = format!(
+        "CREATE TABLE n (id int PRIMARY KEY, v int CHECK (v >= 0)); INSERT INTO n VALUES (1, 0), (3, 0);
+         CREATE TABLE child (id int REFERENCES n); CREATE TABLE watched (id int); {READ};
+         CREATE FUNCTION stable(k int) RETURNS int LANGUAGE plpgsql STABLE AS 'BEGIN RETURN v FROM n WHERE id = k; END';
+         CREATE FUNCTION volatile(k int) RETURNS int LANGUAGE sql AS 'SELECT v FROM n WHERE id = k';
+         CREATE PROCEDURE called(k int) LANGUAGE sql AS 'SELECT v FROM n WHERE id = k';
+         CREATE FUNCTION watch() RETURNS trigger LANGUAGE plpgsql STABLE
+             AS 'BEGIN PERFORM FROM n WHERE id = NEW.id; RETURN NEW; END';
+         CREATE TRIGGER watch AFTER INSERT ON watched FOR EACH ROW EXECUTE FUNCTION watch();
+         CREATE DOMAIN known AS int CHECK (stable(VALUE) >= 0)"
+    );
+    patiently(a, &tables, |cluster, writer, reader| {
+        while_promised(cluster, writer, "UPDATE n SET v = 1 WHERE id = 1", || {
+            for sql in [
+                "UPDATE n SET v = 5 WHERE id = #",
+                "INSERT INTO child VALUES (#)",
+                "INSERT INTO watched VALUES (#)",
+                "SELECT stable(3), stable(#)",
+                "SELECT volatile(#)",
+                "CALL called(#)",
+                "DO 'BEGIN ASSERT stable(3) = stable(#); END'",
+                "VALUES (3::known), (#::known)",
+                "SELECT ('{#,' || id || '}')::known[] FROM n WHERE id = 3",
+            ] {
+                waits_by_key(reader, sql, &["1"])?;
+            }
+            waits(reader, "SELECT pg_export_snapshot() FROM n WHERE id = 3")?;
+            reader.run(
+                "BEGIN; SET LOCAL enable_seqscan = off; DECLARE by_key CURSOR FOR SELECT stable(1);
+                 DECLARE by_new_index CURSOR FOR SELECT read('SELECT count(*) FROM n WHERE v = 1')",
+            )?;
+            Ok(())
+        })?;
+        // For all that node 2 knew, the first change was acknowledged before the cursors. The second one was not.
+        writer.run("CREATE INDEX ON n (v)")?;
+        writer.run("UPDATE n SET v = 2")?;
+        for cursor in ["by_key", "by_new_index"] {
+            let found = reader.one(&format!("FETCH {cursor}"))?;
+            ensure!(found == "1", "{cursor} has found {found}");
+        }
+        Ok(())
+    })
+}
+
+/// A transaction is not decided at the first read, and committed before the others.
+fn what_a_function_has_not_seen_stays_hidden(a: &Arena) -> Result<()> {
+    let tables = format!(
+        "CREATE TABLE n (v int PRIMARY KEY); CREATE TABLE m (v int PRIMARY KEY); {READ};
+         INSERT INTO n VALUES (0); INSERT INTO m VALUES (0)"
+    );
+    patiently(a, &tables, |cluster, writer, reader| {
+        let holder = cluster.node(3)?.connect_as(DATABASE, "mtm_admin")?;
+        holder.run("BEGIN; TABLE n FOR UPDATE")?;
+        let (committed, first) = Arena::both(
+            || writer.run("UPDATE n SET v = 1; UPDATE m SET v = 1"),
+            || {
+                let first = await_promise(reader).and_then(|()| {
+                    Ok(reader.one(
+                        "BEGIN; DECLARE reads CURSOR FOR SELECT read('TABLE ' || t) FROM unnest('{n, m, n}'::text[]) t;
+                         FETCH reads",
+                    )?)
+                });
+                holder.run("ROLLBACK")?;
+                first
+            },
+        );
+        committed?;
+        ensure!(reader.one("TABLE m")? == "1", "a new statement lacks the commit");
+        let found = [first?, reader.one("FETCH reads")?, reader.one("FETCH reads")?];
+        ensure!(found == ["0"; 3], "one snapshot shows {found:?}");
+        Ok(())
     })
 }

@@ -404,6 +404,14 @@ fn nobody_waits_for_what_is_not_decided(a: &Arena) -> Result<()> {
     a.expect("SELECT v FROM fr_held", "1")
 }
 
+/// Until the node of this session has promised a transaction.
+pub(super) fn await_promise(reader: &Session) -> Result<()> {
+    let promised = "SELECT count(*) FROM mtm.undecided WHERE waits_for = 'the outcome'";
+    until("the node has promised it", Duration::from_secs(20), || {
+        Ok((reader.one(promised)? != "0").then_some(()))
+    })
+}
+
 /// Node 2 has promised a transaction whose origin stands still: for all it knows, its client has been told.
 /// It must change table `n`.
 pub(super) fn while_promised(
@@ -415,11 +423,7 @@ pub(super) fn while_promised(
     let holder = cluster.node(3)?.connect_as(DATABASE, "mtm_admin")?;
     holder.run("BEGIN; SELECT FROM n FOR UPDATE")?;
     let ask = || {
-        let reader = cluster.session(2)?;
-        let promised = "SELECT count(*) FROM mtm.undecided WHERE waits_for = 'the outcome'";
-        until("node 2 has promised it", Duration::from_secs(20), || {
-            Ok((reader.one(promised)? != "0").then_some(()))
-        })?;
+        await_promise(&cluster.session(2)?)?;
         cluster.node(1)?.freeze();
         ask()
     };

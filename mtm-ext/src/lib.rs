@@ -60,6 +60,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     rows_locked: hook::row_locks::count,
     takes_values: hook::row_locks::takes_values,
     free_rows: hook::row_locks::release,
+    sleep_for_row: hook::row_locks::sleep,
     only_hold_rows: hook::row_locks::only_hold,
     rows_waited_for: hook::row_locks::are_waited_for,
     part_begins: hook::row_locks::part_begins,

@@ -38,6 +38,7 @@ use held::{Held, Pool};
 use mtm_core::{Instant, MAX_NODES, NodeId, NodeSet};
 use optimistic::{Stripes, closed_by};
 use proxies::Part;
+use sleepers::Sleep;
 
 /// What searches for deadlocks leave at somebody who waits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -167,6 +168,7 @@ pub struct Place {
     /// See [`LockManager::has_lost_locks`].
     has_lost_locks: bool,
     wanted: Option<Wanted>,
+    sleep: Option<Sleep>,
     tables: Part,
     loans: Loans,
 }
@@ -178,6 +180,7 @@ impl Place {
         is_optimistic: false,
         has_lost_locks: false,
         wanted: None,
+        sleep: None,
         tables: Part::NONE,
         loans: Loans::NONE,
     };
@@ -484,7 +487,7 @@ impl LockManager<'_> {
             self.give_back(at, keeps);
         }
         let place = &mut self.places[at];
-        place.wanted = None;
+        (place.wanted, place.sleep) = (None, None);
         place.is_optimistic &= keeps > 0;
         if self.shared.n_waiting > 0 {
             self.answer_waiting(answer);
@@ -568,6 +571,7 @@ impl LockManager<'_> {
         };
         self.shared.table(row.table).stripes.close(ticket.node, closed);
         self.shared.active.iter().for_each(|at| self.places[at].loans.asked(&request));
+        self.pass_sleepers(&request, now);
         let passed = self.let_pass(&request);
         if self.is_taken(&request) {
             let held = self.held(&request);

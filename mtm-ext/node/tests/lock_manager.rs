@@ -33,6 +33,8 @@ struct Client {
     /// What is left of its transaction; the last one is the next.
     wants: Vec<(Row, Strength)>,
     has: Vec<(Row, Strength)>,
+    /// How many locks it had before it wanted the next row.
+    had: u32,
     /// It is a single update, which may be optimistic.
     is_single: bool,
     left: u32,
@@ -70,6 +72,8 @@ struct World {
     deadlocks: u32,
     /// How often one who waited was passed.
     passed: u32,
+    /// And one who waited on his own node.
+    passed_asleep: u32,
     sent: u32,
 }
 
@@ -83,6 +87,7 @@ impl World {
             doing: Doing::Rests(0),
             wants: vec![],
             has: vec![],
+            had: 0,
             is_single: false,
             left: transactions,
             since: 0,
@@ -108,6 +113,7 @@ impl World {
             conflicts: 0,
             deadlocks: 0,
             passed: 0,
+            passed_asleep: 0,
             sent: 0,
         }
     }
@@ -235,8 +241,19 @@ impl World {
 
     fn got(&mut self, node: usize, at: usize) {
         let (row, strength) = *self.nodes[node].clients[at].wants.last().unwrap();
+        let client = &self.nodes[node].clients[at];
+        let (had, sleeps, yields) = (client.had, client.waits_here().is_some(), !client.is_single);
         if !self.holders(node, at, row, strength).is_empty() {
+            if yields && !sleeps {
+                let now = Instant(self.now);
+                self.manager(node).sleep(at, had, now);
+            }
             self.nodes[node].clients[at].doing = Doing::WaitsHere;
+            return;
+        }
+        if yields && sleeps && !self.manager(node).wake(at) {
+            self.passed_asleep += 1;
+            self.nodes[node].clients[at].doing = Doing::Works(self.now);
             return;
         }
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
@@ -257,6 +274,7 @@ impl World {
 
     fn want(&mut self, node: usize, at: usize, row: Row, strength: Strength) -> Wish {
         let (alive, now) = (self.alive, Instant(self.now));
+        self.nodes[node].clients[at].had = self.manager(node).count(at);
         match self.nodes[node].clients[at].is_single {
             true => self.manager(node).want_optimistically(at, row, alive, now),
             false => self.manager(node).want(at, row, (strength, Purpose::Change), alive, now),
@@ -451,14 +469,16 @@ fn no_row_is_locked_on_two_nodes_and_nobody_waits_for_ever() {
 /// Rights to tables come and go all the time then.
 #[test]
 fn nor_where_most_locks_are_those_of_foreign_keys() {
-    let mut passed = 0;
+    let (mut passed, mut asleep) = (0, 0);
     for seed in 0..200 {
         let mut world = World::new(seed, 2 + seed as usize % 3, 30, seed % 2 == 1);
         world.refers = [80, 95, 99][seed as usize / 6 % 3];
         world.run();
         passed += world.passed;
+        asleep += world.passed_asleep;
     }
     assert!(passed > 100, "who waited was passed only {passed} times");
+    assert!(asleep > 100, "sleepers were passed only {asleep} times");
 }
 
 #[test]
@@ -942,4 +962,31 @@ fn who_has_skipped_many_rows_still_lends() {
         assert!(matches!(wish, Some(Wish::Has | Wish::Asks(..))), "row {key}: {wish:?}");
     }
     assert_eq!(world.updates(0, 0, 5_000), None, "it has taken the other node's row");
+}
+
+#[test]
+fn a_sleeper_is_passed_by_who_goes_with_his_holder() {
+    use Strength::{KeyShare, NoKeyUpdate, Update};
+    // How the row is wanted, for how long the sleeper is firm, whether his holder has ended.
+    for (case, passes) in [
+        ((NoKeyUpdate, 0, false), true),
+        ((Update, 0, false), false),
+        ((NoKeyUpdate, 1, false), false),
+        ((NoKeyUpdate, 0, true), false),
+    ] {
+        let (mut world, (wanted, firm, has_ended)) = (World::new(1, 2, 1, false), case);
+        for (at, key, strength) in [(0, 1, KeyShare), (1, 2, Update), (1, 1, Update)] {
+            let wish = world.want(0, at, Row::new(7, key), strength);
+            assert!(world.gets(0, at, wish));
+        }
+        let yields_at = Instant(world.now + firm);
+        world.manager(0).sleep(1, 1, yields_at);
+        if has_ended {
+            world.release(0, 0);
+        }
+        let wish = world.want(1, 0, Row::new(7, 1), wanted);
+        assert_eq!(world.gets(1, 0, wish), passes, "{case:?}");
+        assert_eq!(world.updates(1, 1, 2), None, "he has lost an earlier row");
+        assert_eq!(world.manager(0).wake(1), !passes, "{case:?}");
+    }
 }

@@ -244,6 +244,14 @@ pub fn only_hold(had: u32) {
     answering(|locks, me, answer| locks.only_hold(me, had, answer));
 }
 
+/// This session waits in its server for the row that it has locked since it `had` so many. Whether it still has that.
+pub fn sleep(had: u32, firm_us: u64, wait: &mut dyn FnMut()) -> bool {
+    let me = proc::my_procno() as usize;
+    shmem::row_locks(|locks| locks.sleep(me, had, proc::now().plus_us(firm_us)));
+    wait();
+    shmem::row_locks(|locks| locks.wake(me))
+}
+
 /// Sends the answers that `body` gives for this session's place.
 fn answering(body: impl FnOnce(&mut LockManager<'_>, usize, &mut dyn FnMut(NodeId, LockMessage))) {
     let mut answers = Vec::new();

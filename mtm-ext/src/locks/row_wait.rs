@@ -18,6 +18,7 @@ mod new_rows;
 mod optimistic;
 mod row_names;
 mod spans;
+mod turns;
 mod unique_values;
 mod versions;
 
@@ -29,7 +30,7 @@ use crate::pg::compat;
 use core::cell::RefCell;
 use core::ffi::c_void;
 use mtm_node::lock_manager::{Purpose, Row, Strength};
-use pgrx::pg_sys::{self, CmdType, LockTupleMode, NodeTag, Oid};
+use pgrx::pg_sys::{self, CmdType, LockTupleMode, NodeTag, Oid, XLTW_Oper};
 use row_names::hidden;
 use smallvec::SmallVec;
 use versions::Reader;
@@ -268,7 +269,7 @@ unsafe fn progress(plan: *mut pg_sys::PlanState) -> (u64, pg_sys::CommandId) {
     unsafe { ((*(*plan).state).es_processed, pg_sys::GetCurrentCommandId(false)) }
 }
 
-/// The row at this place is about to be asked for.
+/// The row at this place is about to be asked for. Returns how many are locked so far.
 ///
 /// # Safety
 /// As [`row_at`].
@@ -277,11 +278,12 @@ unsafe fn offer(
     relation: pg_sys::Relation,
     place: pg_sys::Datum,
     strength: Strength,
-) {
+) -> u32 {
     // SAFETY: the caller's promise.
     let (place, progress) = unsafe { (*place.cast_mut_ptr(), progress(plan)) };
     let row = Offered { relation, place, strength, had: (callbacks().rows_locked)(), progress };
     with_watched(plan, |watched| watched.offered.push(row));
+    row.had
 }
 
 /// The server has locked the last row of this plan, and not skipped it.
@@ -321,8 +323,13 @@ unsafe extern "C-unwind" fn lock_rows(
             }
             Taker::Locks(state) => {
                 marked_rows::lock(state, slot, &|table, place, strength, policy| {
-                    offer(plan, table, place, strength);
-                    lock_at(plan, table, place, || (strength, Purpose::Hold), policy)
+                    let (had, how) =
+                        (offer(plan, table, place, strength), (strength, Purpose::Hold));
+                    let claim = turns::Claim { how, operation: XLTW_Oper::XLTW_Lock, had };
+                    lock_at(plan, table, place, |reader, row| match policy {
+                        Policy::Wait => claim.lock(reader, row),
+                        _ => reader.lock(row, how, policy),
+                    })
                 })
             }
             Taker::Merges => true,
@@ -377,18 +384,16 @@ unsafe fn lock_changed(
             false => Strength::Update,
         };
         let query = with_watched(plan, |watched| watched.query.take()).flatten();
-        let policy = match query {
-            Some(query)
-                if updates && change.is_none() && optimistic::is_possible(&*query, target) =>
-            {
-                Policy::Optimistic
-            }
-            _ => Policy::Wait,
-        };
-        if policy == Policy::Wait {
-            offer(plan, info.ri_RelationDesc, place, Strength::NoKeyUpdate);
+        if query.is_some_and(|query| {
+            updates && change.is_none() && optimistic::is_possible(&*query, target)
+        }) {
+            lock_to_change(plan, info.ri_RelationDesc, place, strength, Policy::Optimistic);
+        } else {
+            let had = offer(plan, info.ri_RelationDesc, place, Strength::NoKeyUpdate);
+            let operation = if updates { XLTW_Oper::XLTW_Update } else { XLTW_Oper::XLTW_Delete };
+            let claim = turns::Claim { how: (strength(), Purpose::Change), operation, had };
+            lock_at(plan, info.ri_RelationDesc, place, |reader, row| claim.lock(reader, row));
         }
-        lock_to_change(plan, info.ri_RelationDesc, place, strength, policy);
         // Each row of a statement that counts none would have to be looked at afterwards.
         if !(*state).canSetTag && !may_be_replaced(plan, info.ri_RelationDesc, place) {
             keep_row(plan);
@@ -450,7 +455,7 @@ unsafe fn may_be_replaced(
     unsafe { with_reader(plan, relation, |reader| reader.may_be_replaced(*place.cast_mut_ptr())) }
 }
 
-/// Locks the row at this place for a change. When the statement has asked enough, it is its last one.
+/// Locks the row at this place for a change, and leaves waits on this node to the server.
 ///
 /// # Safety
 /// As [`row_at`].
@@ -462,13 +467,14 @@ unsafe fn lock_to_change(
     policy: Policy,
 ) {
     // SAFETY: the caller's promise.
-    let got = unsafe { lock_at(plan, relation, place, || (strength(), Purpose::Change), policy) };
-    if got == Got::Enough {
-        with_watched(plan, |watched| watched.enough = true);
+    unsafe {
+        lock_at(plan, relation, place, |reader, row| {
+            reader.lock(row, (strength(), Purpose::Change), policy)
+        });
     }
 }
 
-/// Locks the row at this place.
+/// Locks the row at this place, if it has a name. When a statement that changes rows has asked enough, it is its last one.
 ///
 /// # Safety
 /// As [`row_at`].
@@ -476,17 +482,19 @@ unsafe fn lock_at(
     plan: *mut pg_sys::PlanState,
     relation: pg_sys::Relation,
     place: pg_sys::Datum,
-    strength: impl FnOnce() -> (Strength, Purpose),
-    policy: Policy,
+    lock: impl FnOnce(&Reader, (pg_sys::ItemPointerData, Row)) -> Got,
 ) -> Got {
     // SAFETY: the caller's promise.
-    unsafe {
+    let got = unsafe {
         let place = *place.cast_mut_ptr();
-        with_reader(plan, relation, |reader| match reader.name(place) {
-            Some(name) => reader.lock((place, name), strength(), policy),
-            None => Got::Row,
+        with_reader(plan, relation, |reader| {
+            reader.name(place).map_or(Got::Row, |name| lock(reader, (place, name)))
         })
+    };
+    if got == Got::Enough {
+        with_watched(plan, |watched| watched.enough = !matches!(watched.taker, Taker::Locks(_)));
     }
+    got
 }
 
 /// The row at this place, by the names that it has on all nodes; `None` if it has none.

@@ -61,6 +61,9 @@ pub struct Callbacks {
     pub free_rows: fn(u32),
     /// It keeps these, and has not changed them.
     pub only_hold_rows: fn(u32),
+    /// It does not use these during a wait, in which other nodes may get them after so many microseconds. Whether it still
+    /// has them.
+    pub sleep_for_row: fn(u32, u64, &mut dyn FnMut()) -> bool,
     /// Whether another node's session waits for a row of this one.
     pub rows_waited_for: fn() -> bool,
     /// A part of the transaction begins that can be rolled back.

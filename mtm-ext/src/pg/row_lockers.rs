@@ -43,3 +43,14 @@ const fn status_of_one(mask: u32, mask2: u32) -> pg_sys::MultiXactStatus::Type {
         _ => Status::MultiXactStatusForNoKeyUpdate,
     }
 }
+
+/// The heavyweight lock by which those stand in line who wait for a row of a heap.
+pub const fn queue_lock(mode: pg_sys::LockTupleMode::Type) -> pg_sys::LOCKMODE {
+    let queue = match mode {
+        pg_sys::LockTupleMode::LockTupleKeyShare => pg_sys::AccessShareLock,
+        pg_sys::LockTupleMode::LockTupleShare => pg_sys::RowShareLock,
+        pg_sys::LockTupleMode::LockTupleNoKeyExclusive => pg_sys::ExclusiveLock,
+        _ => pg_sys::AccessExclusiveLock,
+    };
+    queue.cast_signed()
+}

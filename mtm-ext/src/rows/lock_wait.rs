@@ -27,13 +27,7 @@ pub(super) unsafe fn wait_for_row(
     mode: pg_sys::LockTupleMode::Type,
     xid: Option<pg_sys::TransactionId>,
 ) {
-    // The heavyweight locks that stand for row locks in PostgreSQL's heap.
-    let queue = match mode {
-        pg_sys::LockTupleMode::LockTupleKeyShare => pg_sys::AccessShareLock,
-        pg_sys::LockTupleMode::LockTupleShare => pg_sys::RowShareLock,
-        pg_sys::LockTupleMode::LockTupleNoKeyExclusive => pg_sys::ExclusiveLock,
-        _ => pg_sys::AccessExclusiveLock,
-    } as pg_sys::LOCKMODE;
+    let queue = crate::pg::row_lockers::queue_lock(mode);
     let rel = open.rel;
     // SAFETY: the caller's promise.
     let _wanted = unsafe { Wanted::row(rel, tid, contested::writer(open.local)) };

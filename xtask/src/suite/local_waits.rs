@@ -21,6 +21,8 @@ checks!("local_waits":
     a_row_that_is_deleted_after_a_wait_stays_locked,
     a_join_locks_its_rows_one_after_the_other,
     who_is_waited_for_takes_a_row_again,
+    who_goes_with_the_holder_passes_a_sleeper,
+    a_row_is_locked_by_the_key_that_it_got_meanwhile,
 );
 
 fn a_join_locks_its_rows_one_after_the_other(a: &Arena) -> Result<()> {
@@ -247,4 +249,66 @@ fn a_row_that_is_deleted_after_a_wait_stays_locked(a: &Arena) -> Result<()> {
         "SET lock_timeout = 1; INSERT INTO lw_late VALUES (1) ON CONFLICT DO NOTHING",
         "55P03",
     )
+}
+
+/// As a new child beside somebody who waits to lock its parent. The holder may come to wait for that child's transaction.
+fn who_goes_with_the_holder_passes_a_sleeper(a: &Arena) -> Result<()> {
+    table(a, "lw_passed")?;
+    let lock = |how| format!("SELECT v FROM lw_passed WHERE id = 1 FOR {how}");
+    let update = |id| format!("UPDATE lw_passed SET v = v + 1 WHERE id = {id} RETURNING v");
+    for (held, wanted, passes, found) in [
+        (lock("KEY SHARE"), lock("UPDATE"), update(1), "1"),
+        (lock("SHARE"), update(1), lock("SHARE NOWAIT"), "2"),
+        (
+            update(1),
+            "DELETE FROM lw_passed WHERE id = 1 RETURNING v".into(),
+            lock("KEY SHARE"),
+            "3",
+        ),
+    ] {
+        let (holder, sleeper, other) = (a.on(1)?, a.on(1)?, a.on(2)?);
+        let (first, second) = (holder.backend()?, sleeper.backend()?);
+        let waits_again = format!(
+            "SELECT wait_event_type = 'Lock' AND {first} <> ALL (pg_blocking_pids(pid))
+             FROM pg_stat_activity WHERE pid = {second}"
+        );
+        holder.run(&format!("BEGIN; {held}"))?;
+        sleeper.run("BEGIN")?;
+        let got = while_waits_here(a, 1, &sleeper, &wanted, || {
+            let passed = other
+                .run(&format!("BEGIN; SET LOCAL lock_timeout = '5s'; {passes}; {}", update(2)));
+            holder.run("COMMIT").and(passed)?;
+            let waits =
+                until("the sleeper waits for who has passed", Duration::from_secs(20), || {
+                    Ok((a.ask(1, &waits_again)? == "t").then_some(()))
+                });
+            other.run("COMMIT")?;
+            waits
+        })??;
+        ensure!(flat(&got) == found, "{wanted}: {}", flat(&got));
+        fails(&other, &lock("SHARE NOWAIT"), "55P03")?;
+        sleeper.run("COMMIT")?;
+    }
+    Ok(())
+}
+
+fn a_row_is_locked_by_the_key_that_it_got_meanwhile(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE lw_moved(id int PRIMARY KEY, v int); INSERT INTO lw_moved VALUES (1, 0)",
+    )?;
+    for sql in ["TABLE lw_moved FOR UPDATE", "UPDATE lw_moved SET v = 1", "DELETE FROM lw_moved"] {
+        let (holder, waiter, other) = (a.on(1)?, a.on(1)?, a.on(2)?);
+        let old = holder.one("BEGIN; SELECT id FROM lw_moved FOR UPDATE")?;
+        waiter.run("BEGIN")?;
+        while_waits_here(a, 1, &waiter, sql, || {
+            Ok(holder.run("UPDATE lw_moved SET id = id + 1; COMMIT").map(drop)?)
+        })??;
+        fails(&other, "TABLE lw_moved FOR SHARE NOWAIT", "55P03")?;
+        other.run(&format!(
+            "BEGIN; SET LOCAL lock_timeout = '5s'; INSERT INTO lw_moved VALUES ({old}); ROLLBACK"
+        ))?;
+        waiter.run("COMMIT")?;
+    }
+    Ok(())
 }

@@ -111,8 +111,15 @@ impl LockManager<'_> {
         self.list(self.places[at].held.newest, |lock| lock.older)
     }
 
-    /// Those in one table. If it has too many to look at: none, and how strong they may be. Only for a loan is it worth
-    /// looking at those of a transaction that is large elsewhere.
+    /// Whether its process has got this lock since it `had` so many.
+    pub(super) fn is_since(&self, lock: &Lock, had: u32) -> bool {
+        let at = lock.place as usize;
+        let new = self.count(at).saturating_sub(had) as usize;
+        self.locks_of(at).take(new).any(|one| core::ptr::eq(one, lock))
+    }
+
+    /// The locks of the process at `at` in one table. If it has too many to look at: none, and how strong they may be.
+    /// Only for a loan is it worth looking at those of a transaction that is large elsewhere.
     pub(super) fn locks_in(
         &self,
         at: usize,

@@ -45,10 +45,7 @@ impl LockManager<'_> {
             // And with the strongest lock a table can be replaced, while his proxies stay with the old one.
             let is_in_the_way =
                 statement.used == Used::Written || request.strength == Strength::Update;
-            let new = self.count(at).saturating_sub(statement.had) as usize;
-            !statement.goes_first
-                && !is_in_the_way
-                && self.locks_of(at).take(new).any(|one| core::ptr::eq(one, lock))
+            !statement.goes_first && !is_in_the_way && self.is_since(lock, statement.had)
         };
         request.goes_first && self.places[at].tables.statement.is_some_and(is_passed)
     }

@@ -1,12 +1,62 @@
-//! A sleeper has got a row from all other nodes, and waits in its server for a transaction that has not locked it: not yet, or
-//! not since a rollback to a savepoint, through which the server may let it sleep.
+//! A sleeper has got a row from all other nodes, and waits in its server for another transaction. On one server it would not
+//! have the row yet, so who waits for it may be in a deadlock which that does not know.
 //!
-//! Those of other nodes who want the row wait for the sleeper, and so for that transaction. If it stood behind them, that would
-//! be a deadlock which one server does not know. So it has the row together with the sleeper, and asks as one who has it.
+//! A request of another node that goes with the locks for which it waits takes the row from it, and it asks again.
+//!
+//! It may also wait for a transaction that has not locked the row: not yet, or not since a rollback to a savepoint, through which
+//! the server may let it sleep. If that one wants the row, it has it together with the sleeper, and asks as one who has it.
 
-use super::{LockManager, Purpose, Request, Strength, Wanted};
+use super::{Lock, LockManager, Purpose, Request, Strength, Wanted};
+use mtm_core::Instant;
+
+/// A sleeper that looks whether it still has its row before it goes on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sleep {
+    /// How many locks it had before.
+    had: u32,
+    /// From when on it is passed.
+    yields_at: Instant,
+}
 
 impl LockManager<'_> {
+    /// The process at `at` does not use the locks that it has got since it `had` so many, until [`Self::wake`].
+    pub fn sleep(&mut self, at: usize, had: u32, yields_at: Instant) {
+        self.places[at].sleep = Some(Sleep { had, yields_at });
+    }
+
+    /// Whether it still has them.
+    #[must_use]
+    pub fn wake(&mut self, at: usize) -> bool {
+        self.places[at].sleep.take().is_some()
+    }
+
+    /// The sleep in which this lock is not used.
+    fn unused_in(&self, lock: &Lock) -> Option<Sleep> {
+        self.places[lock.place as usize].sleep.filter(|sleep| self.is_since(lock, sleep.had))
+    }
+
+    /// Takes their row from sleepers if nobody else is in the way of this request. One whose turn has come keeps it.
+    pub(super) fn pass_sleepers(&mut self, request: &Request, now: Instant) {
+        let yields = |lock: &Lock| {
+            let sleep = self.unused_in(lock).filter(|sleep| sleep.yields_at <= now)?;
+            let keeps_it_waiting = |other: &Lock| {
+                other.place != lock.place
+                    && other.purpose > Purpose::Check
+                    && other.strength.excludes(lock.strength)
+                    && self.unused_in(other).is_none()
+            };
+            self.locks_on(lock.row)
+                .any(keeps_it_waiting)
+                .then_some((lock.place as usize, sleep.had))
+        };
+        let sleepers: Option<Vec<_>> = self.holders(request).map(yields).collect();
+        for (at, had) in sleepers.into_iter().flatten() {
+            self.give_back(at, had);
+            self.places[at].loans.refund();
+            self.places[at].sleep = None;
+        }
+    }
+
     /// Other processes of this node that are in the way of the one at `at`, and how much of its row they have. None unless
     /// all nodes have said that it only stands in line: a holder there might come to wait for the shared lock.
     fn local_holders(&self, at: usize) -> impl Iterator<Item = (usize, Strength)> {

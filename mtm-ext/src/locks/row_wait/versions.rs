@@ -12,7 +12,7 @@ use pgrx::pg_sys::{self, ItemPointerData, TM_Result, TransactionId};
 #[derive(Debug)]
 pub(super) struct Reader {
     pub(super) table: Table,
-    relation: pg_sys::Relation,
+    pub(super) relation: pg_sys::Relation,
     slot: *mut pg_sys::TupleTableSlot,
 }
 
@@ -29,7 +29,7 @@ struct Version {
 
 /// Who has a version on this node.
 #[derive(Clone, Copy, Debug)]
-enum Turn {
+pub(super) enum Turn {
     /// This transaction; or several, for whom the server waits.
     Mine,
     Of(TransactionId),
@@ -119,6 +119,20 @@ impl Reader {
         unsafe { self.last_seen(place, &mut xact::dirty_snapshot()) }
     }
 
+    /// Place and name of the newest version that is committed, or this transaction's. `None` if the row is deleted, or has
+    /// just been changed again.
+    ///
+    /// # Safety
+    /// As [`Self::name`].
+    pub(super) unsafe fn committed(
+        &self,
+        place: ItemPointerData,
+    ) -> Option<(ItemPointerData, Row)> {
+        let now = &raw mut pg_sys::SnapshotSelfData;
+        // SAFETY: the caller's promise.
+        unsafe { self.read(self.last_seen(place, now), now) }.map(|one| (one.place, one.name))
+    }
+
     /// The last version that this snapshot sees, from the one at this place on.
     ///
     /// # Safety
@@ -142,7 +156,7 @@ impl Reader {
     ///
     /// # Safety
     /// As [`Self::name`].
-    unsafe fn is_lost(&self, mut place: ItemPointerData, strength: Strength) -> bool {
+    pub(super) unsafe fn is_lost(&self, mut place: ItemPointerData, strength: Strength) -> bool {
         let mut dirty = xact::dirty_snapshot();
         // SAFETY: the caller's promise. The slot is emptied, so that it keeps no page.
         unsafe {
@@ -260,6 +274,29 @@ impl Reader {
         }
     }
 
+    /// Another open transaction that keeps this one from locking the version at this place so.
+    ///
+    /// # Safety
+    /// As [`Self::name`].
+    pub(super) unsafe fn holder(
+        &self,
+        place: ItemPointerData,
+        strength: Strength,
+    ) -> Option<TransactionId> {
+        // SAFETY: the caller's promise.
+        unsafe {
+            row_lockers::find(&self.header(place)?, |xid, how| {
+                let held = match how {
+                    pg_sys::MultiXactStatus::MultiXactStatusNoKeyUpdate => Strength::NoKeyUpdate,
+                    lock => Strength::from_number(lock as u8).unwrap_or(Strength::Update),
+                };
+                held.excludes(strength)
+                    && !pg_sys::TransactionIdIsCurrentTransactionId(xid)
+                    && pg_sys::TransactionIdIsInProgress(xid)
+            })
+        }
+    }
+
     /// Whether this transaction has changed the row, or else has the server's lock of it at least so.
     ///
     /// # Safety
@@ -350,8 +387,8 @@ impl Reader {
     /// version that nobody was asked for.
     ///
     /// # Safety
-    /// [`Self::newest`] has found it, and no other open transaction has made it.
-    unsafe fn take_turn(&self, mut place: ItemPointerData, strength: Strength) -> Turn {
+    /// It belongs to a row that the query has read, and no other open transaction has made it.
+    pub(super) unsafe fn take_turn(&self, mut place: ItemPointerData, strength: Strength) -> Turn {
         let mut failure = pg_sys::TM_FailureData::default();
         // SAFETY: the caller's promise. Strengths have the server's numbers. Whatever comes of it, a heap's slot has the version and
         // keeps its page; others may change its header meanwhile, so that is only compared.

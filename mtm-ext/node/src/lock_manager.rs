@@ -380,6 +380,11 @@ impl LockManager<'_> {
             && self.has(at, row, Purpose::Hold) < Some(strength)
     }
 
+    /// Whether any of the `others` may have rows of this table in a way that excludes such a lock.
+    pub fn is_used_elsewhere(&mut self, table: u64, strength: Strength, others: NodeSet) -> bool {
+        !self.lacks(Row::whole(table), strength, others).is_empty()
+    }
+
     /// Those of the `others` that have not given this node a row's table.
     fn lacks(&mut self, row: Row, strength: Strength, others: NodeSet) -> NodeSet {
         others.difference(self.shared.table(row.table).free[strength as usize]).without(self.me)
@@ -497,7 +502,19 @@ impl LockManager<'_> {
     /// The process at `at` has not changed the rows that it has locked since it `had` so many. It waits for nothing.
     /// `answer` sends what others have waited for.
     pub fn only_hold(&mut self, at: usize, had: u32, answer: impl FnMut(NodeId, LockMessage)) {
-        self.lower(at, had, Purpose::Hold);
+        self.lower(at, had, None, Purpose::Hold);
+        self.release(at, u32::MAX, answer);
+    }
+
+    /// The same of one of these rows, which it needs for this purpose only. A check keeps nobody waiting.
+    pub fn lower_row(
+        &mut self,
+        at: usize,
+        had: u32,
+        (row, purpose): (Row, Purpose),
+        answer: impl FnMut(NodeId, LockMessage),
+    ) {
+        self.lower(at, had, Some(row), purpose);
         self.release(at, u32::MAX, answer);
     }
 

@@ -31,6 +31,16 @@ fn most() -> u32 {
     guc::MAX_ROW_LOCKS.get().unsigned_abs()
 }
 
+/// The nodes that may have rows.
+fn peers() -> NodeSet {
+    shmem::header().peers_set().difference(shmem::header().left_out_set())
+}
+
+/// See [`LockManager::is_used_elsewhere`].
+pub fn is_contested(table: u64, strength: Strength) -> bool {
+    shmem::row_locks(|locks| locks.is_used_elsewhere(table, strength, peers()))
+}
+
 /// Locks a row on all nodes. An ERROR if that cannot be, as the server's own.
 pub fn lock(row: Row, how: (Strength, Purpose), policy: Policy) -> Got {
     lock_unless(row, how, policy, &|| false)
@@ -43,11 +53,8 @@ pub fn lock_unless(
     policy: Policy,
     is_lost: IsLost<'_>,
 ) -> Got {
-    let (me, header) = (proc::my_procno() as usize, shmem::header());
-    let peers = match policy {
-        Policy::Unasked => NodeSet::EMPTY,
-        _ => header.peers_set().difference(header.left_out_set()),
-    };
+    let me = proc::my_procno() as usize;
+    let peers = if policy == Policy::Unasked { NodeSet::EMPTY } else { peers() };
     let wish = shmem::row_locks(|locks| match (policy, strength) {
         _ if locks.count(me) >= most() => Some((Wish::TooMany, false)),
         (Policy::Uncontested, _) if locks.is_contested(me, row, strength, peers) => None,
@@ -113,6 +120,7 @@ impl Wait {
     }
 
     fn run(mut self, me: usize, is_lost: IsLost<'_>) -> Got {
+        let gives_up = self.policy.patience_us().map(|us| self.begun.plus_us(us));
         loop {
             let others = shmem::other_members();
             let (standing, request) =
@@ -136,7 +144,7 @@ impl Wait {
                 }
                 Standing::Waits(_, busy) if !busy.is_empty() && joins_sleeper(me) => continue,
                 Standing::Waits(missing, busy) => {
-                    if !busy.is_empty() && self.policy == Policy::Ask {
+                    if !busy.is_empty() && gives_up.is_some_and(|then| then <= proc::now()) {
                         release(u32::MAX);
                         return Got::Busy;
                     }
@@ -151,8 +159,10 @@ impl Wait {
                 let what = if self.request.row.is_whole() { "object" } else { "row" };
                 raise_timeout(&format!("A transaction of another node has locked the {what}."));
             }
-            let next = limit.into_iter().fold(self.ask.min(self.search), Instant::min);
-            proc::wait_for_lock(is_taken.then_some(proc::Locked::Row), None, next.since(now));
+            let ends = limit.into_iter().chain(gives_up.filter(|_| is_taken));
+            let next = ends.fold(self.ask.min(self.search), Instant::min);
+            let shown = (is_taken && gives_up.is_none()).then_some(proc::Locked::Row);
+            proc::wait_for_lock(shown, None, next.since(now));
             proc::check_interrupts();
         }
     }
@@ -242,6 +252,11 @@ pub fn release(keeps: u32) {
 /// The rows that this session has locked since it had so many stay as they are: nobody waits who only checks them.
 pub fn only_hold(had: u32) {
     answering(|locks, me, answer| locks.only_hold(me, had, answer));
+}
+
+/// See [`LockManager::lower_row`].
+pub fn lower(had: u32, row: Row, purpose: Purpose) {
+    answering(|locks, me, answer| locks.lower_row(me, had, (row, purpose), answer));
 }
 
 /// This session waits in its server for the row that it has locked since it `had` so many. Whether it still has that.

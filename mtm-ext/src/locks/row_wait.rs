@@ -16,36 +16,30 @@ mod marked_rows;
 mod moved_rows;
 mod new_rows;
 mod optimistic;
+mod preclaim;
+mod read_ahead;
 mod row_names;
 mod spans;
+mod taker;
 mod turns;
 mod unique_values;
 mod versions;
 
 pub use hashes::hash_name;
 
-use super::shared_rows;
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::compat;
 use core::cell::RefCell;
 use core::ffi::c_void;
 use mtm_node::lock_manager::{Purpose, Row, Strength};
-use pgrx::pg_sys::{self, CmdType, LockTupleMode, NodeTag, Oid, XLTW_Oper};
+use pgrx::pg_sys::{self, CmdType, LockTupleMode, NodeTag, XLTW_Oper};
+use read_ahead::ReadAhead;
 use row_names::hidden;
 use smallvec::SmallVec;
+use taker::Taker;
 use versions::Reader;
 
 type Execute = unsafe extern "C-unwind" fn(*mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot;
-
-/// Who takes the rows of a plan.
-#[derive(Clone, Copy, Debug)]
-enum Taker {
-    Changes(*mut pg_sys::ModifyTableState),
-    Inserts(*mut pg_sys::ModifyTableState),
-    Locks(*mut pg_sys::LockRowsState),
-    /// A MERGE, which decides later whether it changes them.
-    Merges,
-}
 
 /// A row of a table that is asked for, and handed to the server.
 #[derive(Clone, Copy, Debug)]
@@ -87,6 +81,9 @@ struct Watched {
     enough_values: bool,
     /// Until its first row: its query, if it is right below the top of that.
     query: Option<*mut pg_sys::QueryDesc>,
+    /// It has given no row yet.
+    is_new: bool,
+    ahead: Option<ReadAhead>,
 }
 
 thread_local! {
@@ -198,6 +195,8 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
                 enough: false,
                 enough_values: false,
                 query: None,
+                is_new: true,
+                ahead: None,
             });
         });
         (*plan).ExecProcNodeReal = Some(next_row);
@@ -215,14 +214,30 @@ unsafe extern "C-unwind" fn next_row(plan: *mut pg_sys::PlanState) -> *mut pg_sy
     unsafe {
         loop {
             let slot = advance(plan)(plan);
-            if slot.is_null()
-                || u32::from((*slot).tts_flags) & pg_sys::TTS_FLAG_EMPTY != 0
-                || lock_rows(plan, slot)
-            {
+            if !is_row(slot) || lock_rows(plan, slot) {
                 return slot;
             }
         }
     }
+}
+
+/// Whether it is not the end.
+///
+/// # Safety
+/// A plan has just given it.
+unsafe fn is_row(slot: *mut pg_sys::TupleTableSlot) -> bool {
+    // SAFETY: the caller's promise.
+    !slot.is_null() && u32::from(unsafe { (*slot).tts_flags }) & pg_sys::TTS_FLAG_EMPTY == 0
+}
+
+/// Stands for the server's function while rows are due that were read ahead.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn next_ahead(
+    plan: *mut pg_sys::PlanState,
+) -> *mut pg_sys::TupleTableSlot {
+    // SAFETY: its query runs.
+    let row = with_watched(plan, |watched| Some(unsafe { watched.ahead.as_mut()?.pop() }));
+    row.flatten().expect("only a plan that was read ahead gets this function")
 }
 
 /// What is known of a plan; `None` if it is not watched.
@@ -238,15 +253,28 @@ fn with_watched<R>(
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn advance(plan: *mut pg_sys::PlanState) -> Execute {
     let known = with_watched(plan, |watched| {
-        (watched.next, watched.taker, core::mem::take(&mut watched.offered))
+        let is_ahead = watched.ahead.as_ref().is_some_and(ReadAhead::is_due);
+        let next = if is_ahead { next_ahead } else { watched.next };
+        let claimed = watched.ahead.as_ref().map(|ahead| ahead.had);
+        watched.ahead.take_if(|_| !is_ahead);
+        (next, watched.taker, claimed, core::mem::take(&mut watched.offered))
     });
-    let (next, taker, offered) = known.expect("a plan is watched as long as it is there");
+    let (next, taker, claimed, offered) = known.expect("a plan is watched as long as it is there");
     // SAFETY: the plan runs.
     for row in offered.iter().filter(|row| row.progress == unsafe { progress(plan) }) {
         // SAFETY: it has read these rows.
-        match unsafe {
-            with_reader(plan, row.relation, |reader| reader.own_use(row.place, row.strength))
-        } {
+        let used = unsafe {
+            with_reader(plan, row.relation, |reader| {
+                let used = reader.own_use(row.place, row.strength);
+                if let Some(had) = claimed.filter(|_| used != Some(Purpose::Change))
+                    && let Some(name) = reader.name(row.place)
+                {
+                    (callbacks().lower_row)(had, name, used.unwrap_or(Purpose::Check));
+                }
+                used
+            })
+        };
+        match used {
             None => {
                 (callbacks().free_rows)(row.had);
                 break;
@@ -291,7 +319,8 @@ pub(super) fn keep_row(plan: *mut pg_sys::PlanState) {
     with_watched(plan, |watched| watched.offered.clear());
 }
 
-/// Whether a row is to be handed over: `false` if another node has it and it is to be skipped.
+/// Whether a row is to be handed over: `false` if another node has it and it is to be skipped, or if it comes again
+/// with those that were read ahead.
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn lock_rows(
     plan: *mut pg_sys::PlanState,
@@ -299,9 +328,10 @@ unsafe extern "C-unwind" fn lock_rows(
 ) -> bool {
     let taker = with_watched(plan, |watched| {
         watched.changing = core::ptr::null_mut();
-        (watched.taker, watched.enough)
+        let is_first = core::mem::take(&mut watched.is_new);
+        (watched.taker, watched.enough, watched.next, is_first, watched.query.take())
     });
-    let Some((taker, enough)) = taker else { return true };
+    let Some((taker, enough, next, is_first, query)) = taker else { return true };
     if enough {
         if matches!(taker, Taker::Inserts(_)) {
             // SAFETY: the plan has just given a row, so the server walks no list of checks.
@@ -311,10 +341,18 @@ unsafe extern "C-unwind" fn lock_rows(
     }
     // SAFETY: a row of this plan, for whoever takes it.
     unsafe {
+        let next =
+            || Some(crate::ffi::pg_guard_ffi_boundary(|| next(plan))).filter(|row| is_row(*row));
+        let readers: preclaim::Readers<'_> = &|table, body| with_reader(plan, table, body);
+        let source = (plan, taker, query.map(|query| &*query));
+        if is_first && let Some(ahead) = ReadAhead::claim(source, slot, next, readers) {
+            with_watched(plan, |watched| watched.ahead = Some(ahead));
+            return false;
+        }
         pg_sys::slot_getallattrs(slot);
         match taker {
             Taker::Changes(state) => {
-                lock_changed(plan, state, slot);
+                lock_changed(plan, state, slot, query);
                 true
             }
             Taker::Inserts(state) => {
@@ -357,23 +395,12 @@ unsafe fn lock_changed(
     plan: *mut pg_sys::PlanState,
     state: *mut pg_sys::ModifyTableState,
     slot: *mut pg_sys::TupleTableSlot,
+    query: Option<*mut pg_sys::QueryDesc>,
 ) {
     // SAFETY: the state's result relations are open while it runs.
     unsafe {
-        let target = match hidden(slot, (*state).mt_resultOidAttno) {
-            Some(table) => pg_sys::ExecLookupResultRelByOid(
-                state,
-                Oid::from(table.value() as u32),
-                true,
-                false,
-            ),
-            None => (*state).resultRelInfo,
-        };
-        let Some(info) = target.as_ref() else { return };
-        let Some(place) = hidden(slot, i32::from(info.ri_RowIdAttNo)) else { return };
-        if !shared_rows::is_shared(info.ri_RelationDesc) {
-            return;
-        }
+        let Some((target, place)) = taker::changed_row(state, slot) else { return };
+        let info = &*target;
         let updates = (*state).operation == CmdType::CMD_UPDATE;
         let change = updates.then(|| changed_values::change_at(plan, state, target, slot, place));
         let change = change.flatten();
@@ -383,7 +410,6 @@ unsafe fn lock_changed(
             true => Strength::NoKeyUpdate,
             false => Strength::Update,
         };
-        let query = with_watched(plan, |watched| watched.query.take()).flatten();
         if query.is_some_and(|query| {
             updates && change.is_none() && optimistic::is_possible(&*query, target)
         }) {

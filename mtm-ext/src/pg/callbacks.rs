@@ -45,6 +45,8 @@ pub struct Callbacks {
     pub ended: fn(),
     /// Whether rows that this session changes are asked for on other nodes.
     pub locks_rows: fn() -> bool,
+    /// Whether other nodes may have rows of the table with this name, so that they exclude such a lock.
+    pub is_contested: fn(u64, Strength) -> bool,
     /// Locks a row on all nodes.
     pub lock_row: fn(Row, (Strength, Purpose), Policy) -> Got,
     /// The same; while another node has it, the last argument is asked whether to do without.
@@ -61,6 +63,8 @@ pub struct Callbacks {
     pub free_rows: fn(u32),
     /// It keeps these, and has not changed them.
     pub only_hold_rows: fn(u32),
+    /// It needs one of these for this purpose only.
+    pub lower_row: fn(u32, Row, Purpose),
     /// It does not use these during a wait, in which other nodes may get them after so many microseconds. Whether it still
     /// has them.
     pub sleep_for_row: fn(u32, u64, &mut dyn FnMut()) -> bool,
@@ -134,12 +138,25 @@ pub enum Policy {
     Wait,
     /// Say so at once.
     Ask,
+    /// Say so after a wait of so many microseconds, which does not show as one for a lock.
+    Briefly(u64),
     /// Take it only if no other node uses its table; otherwise it counts as busy.
     Uncontested,
     /// Wait, or leave it to the votes: the statement can be executed again (specs/adr/0316).
     Optimistic,
     /// Take it without asking: that only keeps out who comes later.
     Unasked,
+}
+
+impl Policy {
+    /// After how long a row that another transaction has counts as busy, if ever.
+    pub const fn patience_us(self) -> Option<u64> {
+        match self {
+            Self::Ask => Some(0),
+            Self::Briefly(us) => Some(us),
+            _ => None,
+        }
+    }
 }
 
 /// What became of it.

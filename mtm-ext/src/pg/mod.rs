@@ -31,6 +31,7 @@ pub mod node_sessions;
 pub mod parse;
 pub mod pipe;
 pub mod placeholders;
+pub mod plan_tree;
 pub mod proc;
 pub mod ranges;
 pub mod reorder_buffer;

@@ -3,6 +3,7 @@
 use super::keys;
 use crate::pg::catalog;
 use crate::pg::parse::{elements, tag};
+use crate::pg::plan_tree::{nodes, plans};
 use crate::transaction::statement_hooks::cells;
 use mtm_node::reach::{Condition, Reach, Reads};
 use pgrx::pg_sys::{self, CmdType, Datum, NodeTag, Oid};
@@ -53,7 +54,7 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Reads {
             return Reads::with_locks(tables);
         }
         let mut reads = Reads::NO_ROWS;
-        for plan in nodes(statement) {
+        for plan in nodes(plans(statement.subplans).chain([statement.planTree])) {
             if let Some(place) = inserted_into(plan) {
                 left[place - 1] = None;
             } else if let Some(place) = scanned_by(plan)
@@ -86,7 +87,7 @@ pub(crate) unsafe fn names_data(statement: &pg_sys::PlannedStmt) -> bool {
 /// Whether a query reads nothing but one row of this table, by its whole primary key.
 ///
 /// # Safety
-/// As [`read_by`]; it updates the table, which is open.
+/// As [`read_by`]; its top changes or locks rows of the table, which is open.
 pub(crate) unsafe fn reads_one_row(query: &pg_sys::QueryDesc, table: pg_sys::Relation) -> bool {
     // SAFETY: the caller's promise: the top of its plan takes the rows of another one.
     unsafe {
@@ -114,31 +115,6 @@ fn users_table(entry: &pg_sys::RangeTblEntry) -> Option<u32> {
     let has_rows =
         entry.rtekind == pg_sys::RTEKind::RTE_RELATION && kinds.contains(&(entry.relkind as u8));
     Some(entry.relid.to_u32()).filter(|table| has_rows && *table >= pg_sys::FirstNormalObjectId)
-}
-
-/// The nodes of a plan, but for those below an extension's.
-///
-/// # Safety
-/// It stays as it is meanwhile.
-unsafe fn nodes(statement: &pg_sys::PlannedStmt) -> impl Iterator<Item = *mut pg_sys::Plan> {
-    // SAFETY: the caller's promise. Subplans that are not used are null.
-    let plans = |list| unsafe { cells(list).map(|cell| cell.ptr_value.cast::<pg_sys::Plan>()) };
-    let mut open: SmallVec<[_; 8]> = smallvec![statement.planTree];
-    open.extend(plans(statement.subplans));
-    // SAFETY: the same; the tags say what the nodes are.
-    core::iter::from_fn(move || unsafe {
-        let plan = core::iter::from_fn(|| open.pop()).find(|plan| !plan.is_null())?;
-        match (*plan).type_ {
-            NodeTag::T_Append => open.extend(plans((*plan.cast::<pg_sys::Append>()).appendplans)),
-            NodeTag::T_MergeAppend => {
-                open.extend(plans((*plan.cast::<pg_sys::MergeAppend>()).mergeplans));
-            }
-            NodeTag::T_SubqueryScan => open.push((*plan.cast::<pg_sys::SubqueryScan>()).subplan),
-            NodeTag::T_CustomScan | NodeTag::T_ForeignScan => {}
-            _ => open.extend([(*plan).lefttree, (*plan).righttree]),
-        }
-        Some(plan)
-    })
 }
 
 /// The place in the range table, from 1, into which a node inserts. Unique indexes and ON CONFLICT wait for running

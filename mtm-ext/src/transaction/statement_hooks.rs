@@ -18,6 +18,8 @@ static mut PREVIOUS_STARTUP: pg_sys::shmem_startup_hook_type = None;
 thread_local! {
     /// Whether this session's event triggers are to fire after its login. Until then they do not.
     static QUIET: Cell<Option<bool>> = const { Cell::new(None) };
+    /// The innermost query that runs, if all its rows are wanted.
+    static WHOLE: Cell<*const pg_sys::QueryDesc> = const { Cell::new(core::ptr::null()) };
 }
 
 /// Functions of schema `mtm` that look at the cluster and at nothing else. They take no arguments.
@@ -230,10 +232,17 @@ unsafe fn run_checked(desc: *mut pg_sys::QueryDesc, wanted: compat::Wanted) {
     // SAFETY: the server's arguments; this frame has nothing to drop.
     unsafe {
         let afterwards = check_query((*desc).plannedstmt);
+        let outer = WHOLE.replace(if wanted.count == 0 { desc } else { core::ptr::null() });
         next_hook::run(PREVIOUS_RUN, desc, wanted);
+        WHOLE.set(outer);
         upserts::query_ends(afterwards);
     }
     advisory::statement_ended();
+}
+
+/// Whether all rows of this running query are known to be wanted, as those of a cursor are not.
+pub fn runs_to_its_end(query: &pg_sys::QueryDesc) -> bool {
+    core::ptr::eq(WHOLE.get(), query)
 }
 
 /// Returns what [`upserts::query_ends`] needs.

@@ -131,6 +131,7 @@ mod role_settings;
 mod roles;
 mod room;
 mod row_locks;
+mod row_orders;
 mod row_waits;
 mod rows;
 mod schema;
@@ -271,6 +272,7 @@ const GROUPS: &[&[Check]] = &[
     value_waits::CHECKS,
     needless_waits::CHECKS,
     local_waits::CHECKS,
+    row_orders::CHECKS,
     upsert_moments::CHECKS,
     exclusions::CHECKS,
     many_rows::CHECKS,

@@ -191,12 +191,15 @@ impl LockManager<'_> {
         held.tables[strength as usize] |= bit(row.table);
     }
 
-    /// Its locks beyond the first `keeps` are for this purpose at most.
-    pub(super) fn lower(&mut self, at: usize, keeps: u32, purpose: Purpose) {
+    /// Its locks beyond the first `keeps`, or those of them on one `row`, are for this purpose at most.
+    pub(super) fn lower(&mut self, at: usize, keeps: u32, row: Option<Row>, purpose: Purpose) {
         let Held { count, mut newest, .. } = self.places[at].held;
         for _ in keeps..count {
             let lock = &mut self.locks[newest as usize];
-            (lock.purpose, newest) = (lock.purpose.min(purpose), lock.older);
+            if row.is_none_or(|row| row == lock.row) {
+                lock.purpose = lock.purpose.min(purpose);
+            }
+            newest = lock.older;
         }
     }
 

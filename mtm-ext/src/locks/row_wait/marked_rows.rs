@@ -3,12 +3,13 @@
 //! The server locks them one after the other. So each is locked here before the next is asked for: who waits for one has
 //! those before it on all nodes, and those behind it on none.
 
+use super::preclaim::Coming;
 use super::row_names::hidden;
 use crate::locks::shared_rows;
 use crate::pg::callbacks::{Got, Policy};
 use crate::transaction::statement_hooks;
 use core::ffi::CStr;
-use mtm_node::lock_manager::Strength;
+use mtm_node::lock_manager::{Purpose, Strength};
 use pgrx::pg_sys::{self, LockWaitPolicy, TM_Result};
 use smallvec::SmallVec;
 
@@ -34,8 +35,7 @@ pub(super) unsafe fn lock(
     let mut earlier = SmallVec::<[Marked; 2]>::new();
     // SAFETY: the caller's promise; the state's marks are of open tables.
     unsafe {
-        let marks = statement_hooks::cells((*state).lr_arowMarks);
-        for row in marks.filter_map(|cell| Marked::of(&*cell.ptr_value.cast(), slot)) {
+        for row in Marked::all(state, slot) {
             if shared_rows::is_shared((*row.mark).relation) {
                 for one in earlier.drain(..) {
                     match one.take(state) {
@@ -56,7 +56,43 @@ pub(super) unsafe fn lock(
     true
 }
 
+/// Those of replicated tables that are locked for a row of the plan.
+///
+/// # Safety
+/// As [`lock`].
+pub(super) unsafe fn coming(
+    state: *mut pg_sys::LockRowsState,
+    slot: *mut pg_sys::TupleTableSlot,
+) -> Vec<Coming> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let coming = |Marked { mark, place, strength }| Coming {
+            table: (*mark).relation,
+            place: *place.cast_mut_ptr(),
+            strength,
+            purpose: Purpose::Hold,
+        };
+        Marked::all(state, slot)
+            .map(coming)
+            .filter(|row| shared_rows::is_shared(row.table))
+            .collect()
+    }
+}
+
 impl Marked {
+    /// # Safety
+    /// As [`lock`].
+    unsafe fn all(
+        state: *mut pg_sys::LockRowsState,
+        slot: *mut pg_sys::TupleTableSlot,
+    ) -> impl Iterator<Item = Self> {
+        // SAFETY: the caller's promise; the list holds what it is said to.
+        unsafe {
+            let marks = statement_hooks::cells((*state).lr_arowMarks);
+            marks.filter_map(move |cell| Self::of(&*cell.ptr_value.cast(), slot))
+        }
+    }
+
     /// `None` if this mark locks no row of a table for this row of the plan.
     ///
     /// # Safety

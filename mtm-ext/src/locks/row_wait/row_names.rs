@@ -12,7 +12,7 @@ use pgrx::pg_sys::{self, Oid};
 #[derive(Debug)]
 pub(super) struct Table {
     pub(super) relid: Oid,
-    name: u64,
+    pub(super) name: u64,
     /// Columns of its key, or all that can be hashed if it has none. Empty if its rows have no names.
     key: Vec<(i16, Hashed)>,
     /// Whether it has none: then each change gives a row another name.

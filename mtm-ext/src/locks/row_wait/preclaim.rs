@@ -1,0 +1,148 @@
+//! Asks for the first rows of a statement before one is taken, in an order that all nodes share (specs/adr/0318).
+//!
+//! Rows lie in another order on each node, so equal statements that took them as they come would deadlock.
+
+use super::versions::Reader;
+use crate::pg::callbacks::{Got, Policy, callbacks};
+use crate::pg::{proc, timeouts};
+use mtm_node::lock_manager::{Purpose, Row, Strength};
+use pgrx::pg_sys::{self, ItemPointerData};
+
+/// So often a statement begins anew, before it takes its rows as they come.
+const ROUNDS: u64 = 8;
+/// For so long it waits while it has none of them, in microseconds: enough for a rival to get all of his.
+const UNBURDENED_US: u64 = 100_000;
+/// And while it has some, which the holder may want next: enough for a rival to step back.
+const BURDENED_US: u64 = 10_000;
+/// So often it looks whether a holder on this node has ended. The server's own wait for that has no limit.
+const LOOK_US: u64 = 1_000;
+
+/// A row that a statement is going to lock at least so.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Coming {
+    pub(super) table: pg_sys::Relation,
+    pub(super) place: ItemPointerData,
+    pub(super) strength: Strength,
+    pub(super) purpose: Purpose,
+}
+
+/// Lends the reader of a table.
+pub(super) type Readers<'a> = &'a dyn Fn(pg_sys::Relation, &mut dyn FnMut(&Reader));
+
+/// Gets all these rows, which are in the order of the plan, or none. The transaction `had` so many before.
+///
+/// # Safety
+/// The readers' query has read them.
+pub(super) unsafe fn lock_all(rows: &[Coming], had: u32, readers: Readers<'_>) {
+    // SAFETY: the caller's promise.
+    let name = |at: usize| unsafe { rows[at].name(readers) };
+    // SAFETY: the same.
+    let lock = |at: usize, policy| unsafe { rows[at].lock(readers, policy) };
+    let mut order: Vec<_> =
+        (0..rows.len()).filter_map(|at| name(at).map(|row| (row.table, row.key, at))).collect();
+    order.sort_unstable();
+    let order: Vec<usize> = order.into_iter().map(|(.., at)| at).collect();
+    let (&[mut awaited, _, ..], Some(&first)) = (&order[..], order.iter().min()) else { return };
+    let step_back = || (callbacks().free_rows)(had);
+    for _ in 0..ROUNDS {
+        if lock(awaited, briefly(UNBURDENED_US)).is_err() {
+            step_back();
+            // It may take long. That is for the row at which one server would wait, with those that it would have.
+            if lock(first, Policy::Ask) != Err(Held::Elsewhere)
+                || lock(first, Policy::Wait).is_err()
+            {
+                return step_back();
+            }
+            awaited = first;
+        }
+        // Of two rivals only the one steps back who wants an earlier row than he has.
+        let mut policy = Policy::Ask;
+        let busy = order.iter().find(|at| {
+            if **at == awaited {
+                policy = briefly(BURDENED_US);
+            }
+            lock(**at, policy).is_err()
+        });
+        let Some(busy) = busy else { return };
+        step_back();
+        awaited = *busy;
+    }
+}
+
+/// These waits come before the one for which `lock_timeout` counts, and add little to it.
+fn briefly(most_us: u64) -> Policy {
+    Policy::Briefly(timeouts::lock_us().map_or(most_us, |us| most_us.min(us / (2 * ROUNDS))))
+}
+
+/// Where another transaction has a row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Held {
+    Here,
+    Elsewhere,
+}
+
+impl Coming {
+    /// Whether other nodes may have rows of its table.
+    pub(super) fn is_contested(self, readers: Readers<'_>) -> bool {
+        let mut table = 0;
+        readers(self.table, &mut |reader| table = reader.table.name);
+        (callbacks().is_contested)(table, self.strength)
+    }
+
+    /// `None` if it has none, or the server is not going to take it.
+    ///
+    /// # Safety
+    /// As [`lock_all`].
+    unsafe fn name(self, readers: Readers<'_>) -> Option<Row> {
+        let mut name = None;
+        // SAFETY: the caller's promise.
+        readers(self.table, &mut |reader| unsafe {
+            name = reader.name(self.place).filter(|_| !reader.is_lost(self.place, self.strength));
+        });
+        name
+    }
+
+    /// Locks it on all nodes, but not in the server: that could not be taken back.
+    ///
+    /// # Safety
+    /// As [`lock_all`].
+    unsafe fn lock(self, readers: Readers<'_>, policy: Policy) -> Result<(), Held> {
+        // SAFETY: the caller's promise.
+        let Some(name) = (unsafe { self.name(readers) }) else { return Ok(()) };
+        let (had, mut outcome) = ((callbacks().rows_locked)(), Ok(()));
+        // SAFETY: the same.
+        readers(self.table, &mut |reader| unsafe {
+            let is_lost = || reader.is_lost(self.place, self.strength);
+            let how = (self.strength, self.purpose);
+            if (callbacks().lock_row_unless)(name, how, policy, &is_lost) == Got::Busy {
+                outcome = Err(Held::Elsewhere);
+            } else if !self.becomes_free(reader, policy) {
+                outcome = Err(Held::Here);
+            } else if is_lost() || reader.committed(self.place).is_some_and(|(_, now)| now != name)
+            {
+                (callbacks().free_rows)(had);
+            }
+        });
+        outcome
+    }
+
+    /// Whether nobody on this node has it after a moment. Mostly that is who commits another node's transaction here.
+    ///
+    /// # Safety
+    /// The reader's query has read it.
+    unsafe fn becomes_free(self, reader: &Reader, policy: Policy) -> bool {
+        let patience =
+            if policy == Policy::Wait { briefly(UNBURDENED_US) } else { policy }.patience_us();
+        let until = proc::now().plus_us(patience.unwrap_or(0));
+        // SAFETY: the caller's promise.
+        let holder = || unsafe { reader.holder(reader.committed(self.place)?.0, self.strength) };
+        while holder().is_some() {
+            if proc::now() >= until {
+                return false;
+            }
+            proc::wait(None, Some(LOOK_US));
+            proc::check_interrupts();
+        }
+        true
+    }
+}

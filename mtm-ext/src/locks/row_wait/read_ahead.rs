@@ -1,0 +1,135 @@
+//! Rows of a plan that are read before the server wants them, so that all can be asked for at once.
+
+use super::preclaim::{self, Coming, Readers};
+use super::taker::Taker;
+use crate::pg::callbacks::callbacks;
+use crate::pg::plan_tree;
+use crate::rows::lookups;
+use crate::transaction::statement_hooks::{self, cells};
+use pgrx::pg_sys::{self, NodeTag, TupleTableSlot};
+use std::collections::VecDeque;
+
+const MOST_ROWS: usize = 256;
+const MOST_BYTES: usize = 1 << 20;
+
+/// Copies in the memory of their query.
+#[derive(Debug)]
+pub(super) struct ReadAhead {
+    rows: VecDeque<pg_sys::MinimalTuple>,
+    /// Where they are handed over.
+    slot: *mut TupleTableSlot,
+    /// The plan has no more. It would begin anew if it were asked again.
+    is_complete: bool,
+    /// How many rows were locked before these.
+    pub(super) had: u32,
+}
+
+/// Whether nobody can tell that a plan is read ahead, except by the order of errors.
+///
+/// # Safety
+/// It has just given its first row.
+unsafe fn is_possible(plan: &pg_sys::PlanState, first: *mut TupleTableSlot) -> bool {
+    // SAFETY: the caller's promise. Subplans that are not used are null.
+    unsafe {
+        let statement = &*(*plan.state).es_plannedstmt;
+        // It may run any of them, but for the one within WITH that takes its rows.
+        let subplans = plan_tree::plans(statement.subplans)
+            .filter(|one| one.as_ref().is_some_and(|one| one.lefttree != plan.plan));
+        // The server's expressions expect the same kind of slot each time.
+        (*first).tts_ops == &raw const pg_sys::TTSOpsVirtual
+            && !plan_tree::nodes(subplans.chain([plan.plan])).any(|node| has_effects(node))
+            && cells(statement.rowMarks).all(|cell| {
+                let mark = &*cell.ptr_value.cast::<pg_sys::PlanRowMark>();
+                mark.waitPolicy == pg_sys::LockWaitPolicy::LockWaitBlock
+            })
+    }
+}
+
+/// Whether a node may do more than read with the query's snapshot.
+///
+/// # Safety
+/// It is part of a plan.
+unsafe fn has_effects(plan: *mut pg_sys::Plan) -> bool {
+    // SAFETY: the caller's promise; the tag says what it is. Conditions of indexes, hashes and merges are never volatile.
+    unsafe {
+        let own: *mut pg_sys::Node = match (*plan).type_ {
+            NodeTag::T_NestLoop | NodeTag::T_HashJoin | NodeTag::T_MergeJoin => {
+                (*plan.cast::<pg_sys::Join>()).joinqual.cast()
+            }
+            NodeTag::T_FunctionScan => (*plan.cast::<pg_sys::FunctionScan>()).functions.cast(),
+            NodeTag::T_ValuesScan => (*plan.cast::<pg_sys::ValuesScan>()).values_lists.cast(),
+            NodeTag::T_Result => (*plan.cast::<pg_sys::Result>()).resconstantqual,
+            NodeTag::T_ModifyTable
+            | NodeTag::T_LockRows
+            | NodeTag::T_ForeignScan
+            | NodeTag::T_CustomScan
+            | NodeTag::T_TableFuncScan => return true,
+            _ => core::ptr::null_mut(),
+        };
+        [own, (*plan).qual.cast(), (*plan).targetlist.cast()]
+            .into_iter()
+            .any(|expressions| pg_sys::contain_volatile_functions(expressions))
+    }
+}
+
+impl ReadAhead {
+    /// Reads the first rows of a plan, and asks for them. `None`, and no further row is read, if that is needless or would show.
+    ///
+    /// # Safety
+    /// The plan is right below `taker`, and has just given its `first` row, in the memory of its query. That is known if
+    /// `taker` is its top.
+    pub(super) unsafe fn claim(
+        (plan, taker, query): (*mut pg_sys::PlanState, Taker, Option<&pg_sys::QueryDesc>),
+        first: *mut TupleTableSlot,
+        next: impl Fn() -> Option<*mut TupleTableSlot>,
+        readers: Readers<'_>,
+    ) -> Option<Self> {
+        // SAFETY: the caller's promise; the slot is released with the others of the query.
+        unsafe {
+            let may_meet = |row: &Coming| {
+                row.is_contested(readers)
+                    && !query.is_some_and(|query| lookups::reads_one_row(query, row.table))
+            };
+            let takes_all = matches!(taker, Taker::Changes(_))
+                || query.is_some_and(statement_hooks::runs_to_its_end);
+            if !takes_all
+                || !taker.coming(first).first().is_some_and(may_meet)
+                || !is_possible(&*plan, first)
+            {
+                return None;
+            }
+            let slot = pg_sys::ExecInitExtraTupleSlot(
+                (*plan).state,
+                (*first).tts_tupleDescriptor,
+                (*first).tts_ops,
+            );
+            let (mut rows, mut bytes, mut coming) = (VecDeque::new(), 0, Vec::new());
+            let is_complete = core::iter::once(first).chain(core::iter::from_fn(next)).all(|row| {
+                coming.extend(taker.coming(row));
+                let copy = pg_sys::ExecCopySlotMinimalTuple(row);
+                bytes += (*copy).t_len as usize;
+                rows.push_back(copy);
+                rows.len() < MOST_ROWS && bytes < MOST_BYTES
+            });
+            let had = (callbacks().rows_locked)();
+            preclaim::lock_all(&coming, had, readers);
+            Some(Self { rows, slot, is_complete, had })
+        }
+    }
+
+    /// Whether the next row comes from here.
+    pub(super) fn is_due(&self) -> bool {
+        self.is_complete || !self.rows.is_empty()
+    }
+
+    /// That row; null at the end.
+    ///
+    /// # Safety
+    /// The query still runs.
+    pub(super) unsafe fn pop(&mut self) -> *mut TupleTableSlot {
+        let Some(row) = self.rows.pop_front() else { return core::ptr::null_mut() };
+        // SAFETY: the caller's promise; the copy outlives its use in the slot.
+        unsafe { pg_sys::ExecForceStoreMinimalTuple(row, self.slot, false) };
+        self.slot
+    }
+}

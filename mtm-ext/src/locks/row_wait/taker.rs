@@ -1,0 +1,70 @@
+//! Who takes the rows of a watched plan, and which rows of tables these stand for.
+
+use super::marked_rows;
+use super::preclaim::Coming;
+use super::row_names::hidden;
+use crate::locks::shared_rows;
+use mtm_node::lock_manager::{Purpose, Strength};
+use pgrx::pg_sys::{self, CmdType, Oid, TupleTableSlot};
+
+/// Who takes the rows of a plan.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Taker {
+    Changes(*mut pg_sys::ModifyTableState),
+    Inserts(*mut pg_sys::ModifyTableState),
+    Locks(*mut pg_sys::LockRowsState),
+    /// A MERGE, which decides later whether it changes them.
+    Merges,
+}
+
+impl Taker {
+    /// The rows of replicated tables that it is going to lock for one of the plan.
+    ///
+    /// # Safety
+    /// The plan below it has just given that.
+    pub(super) unsafe fn coming(self, slot: *mut TupleTableSlot) -> Vec<Coming> {
+        // SAFETY: the caller's promise.
+        unsafe {
+            pg_sys::slot_getallattrs(slot);
+            match self {
+                Self::Changes(state) => {
+                    let deletes = (*state).operation == CmdType::CMD_DELETE;
+                    let row = changed_row(state, slot).map(|(target, place)| Coming {
+                        table: (*target).ri_RelationDesc,
+                        place: *place.cast_mut_ptr(),
+                        strength: if deletes { Strength::Update } else { Strength::NoKeyUpdate },
+                        purpose: Purpose::Change,
+                    });
+                    row.into_iter().collect()
+                }
+                Self::Locks(state) => marked_rows::coming(state, slot),
+                Self::Inserts(_) | Self::Merges => Vec::new(),
+            }
+        }
+    }
+}
+
+/// The table and the place of the row that an UPDATE or a DELETE is about to change, if that is replicated.
+///
+/// # Safety
+/// The plan below `state` has just given this row, whose attributes are all there.
+pub(super) unsafe fn changed_row(
+    state: *mut pg_sys::ModifyTableState,
+    slot: *mut TupleTableSlot,
+) -> Option<(*mut pg_sys::ResultRelInfo, pg_sys::Datum)> {
+    // SAFETY: the caller's promise; the state's result relations are open while it runs.
+    unsafe {
+        let target = match hidden(slot, (*state).mt_resultOidAttno) {
+            Some(table) => pg_sys::ExecLookupResultRelByOid(
+                state,
+                Oid::from(table.value() as u32),
+                true,
+                false,
+            ),
+            None => (*state).resultRelInfo,
+        };
+        let info = target.as_ref()?;
+        let place = hidden(slot, i32::from(info.ri_RowIdAttNo))?;
+        shared_rows::is_shared(info.ri_RelationDesc).then_some((target, place))
+    }
+}

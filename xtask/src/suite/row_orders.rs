@@ -1,0 +1,122 @@
+//! Rows lie in another order on each node, and equal statements still do not deadlock (specs/adr/0318). Each check passes on
+//! one server, too (`--plain`).
+
+use super::arena::{Arena, flat};
+use super::checks;
+use super::row_waits::{table, while_waits};
+use super::value_waits::fails;
+use anyhow::{Context, Result, ensure};
+
+checks!("row_orders":
+    equal_statements_take_turns,
+    who_waits_long_has_the_rows_before,
+    reading_ahead_changes_no_result,
+    a_row_that_no_longer_matches_is_only_held,
+);
+
+/// Both wait for the same transaction, and begin at different ends when it is over.
+fn equal_statements_take_turns(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE ro_keyed(id int PRIMARY KEY, v int); CREATE TABLE ro_keyless(id int, v int);
+         CREATE TABLE ro_parted(LIKE ro_keyed INCLUDING ALL) PARTITION BY LIST (id);
+         CREATE TABLE ro_part PARTITION OF ro_parted DEFAULT; CREATE TABLE ro_empty PARTITION OF ro_parted FOR VALUES IN (0)",
+    )?;
+    let (one, two, holder) = (a.on(1)?, a.on(2)?, a.on(3)?);
+    for table in ["ro_keyed", "ro_keyless", "ro_parted"] {
+        // Each node stores its own row first.
+        one.run(&format!("BEGIN; INSERT INTO {table} VALUES (1, 0)"))?;
+        two.run(&format!("INSERT INTO {table} VALUES (2, 0)"))?;
+        one.run(&format!("INSERT INTO {table} SELECT generate_series(3, 400), 9; COMMIT"))?;
+        for sql in [
+            format!("TABLE {table} FOR UPDATE"),
+            format!(
+                "WITH gone AS (DELETE FROM {table} RETURNING id) INSERT INTO {table} SELECT -id FROM gone"
+            ),
+            format!("UPDATE {table} SET v = 1 WHERE v = 0"),
+            format!("DELETE FROM {table} USING generate_series(0, 0) g WHERE v = g"),
+        ] {
+            let whole = format!("BEGIN; {sql}; ROLLBACK");
+            holder.run(&format!("BEGIN; TABLE {table} FOR UPDATE"))?;
+            let first = while_waits(a, 1, &one, &whole, || {
+                let second =
+                    while_waits(a, 2, &two, &whole, || Ok(holder.run("COMMIT").map(drop)?))?;
+                second.map(drop).context(sql.clone())
+            })?;
+            first.context(sql)?;
+        }
+    }
+    Ok(())
+}
+
+fn who_waits_long_has_the_rows_before(a: &Arena) -> Result<()> {
+    table(a, "ro_long")?;
+    let lock = |rows| format!("SELECT FROM ro_long WHERE id {rows} FOR UPDATE NOWAIT");
+    for node in [1, 2] {
+        let (waiter, holder, other) = (a.on(1)?, a.on(node)?, a.on(3)?);
+        holder.run(&format!("BEGIN; {}", lock("= 5")))?;
+        other.run(&lock("= 1"))?;
+        while_waits(a, 1, &waiter, "BEGIN; DELETE FROM ro_long; ROLLBACK", || {
+            let looked =
+                fails(&other, &lock("= 4"), "55P03").and_then(|()| Ok(other.run(&lock("> 5"))?));
+            holder.run("COMMIT")?;
+            looked.map(drop)
+        })??;
+    }
+    Ok(())
+}
+
+fn reading_ahead_changes_no_result(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE ro_ahead(id int PRIMARY KEY, v text); CREATE SEQUENCE ro_numbers;
+         INSERT INTO ro_ahead SELECT generate_series(1, 301)",
+    )?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    two.run("BEGIN; SELECT FROM ro_ahead WHERE id = 301 FOR UPDATE")?;
+    for (rows, value, is_right) in [
+        (1, "id", "v = id::text"),
+        (256, "id", "v = id::text"),
+        (255, "id", "v = id::text"),
+        (300, "id", "v = id::text"),
+        (5, "repeat(id::text, 400000)", "v = repeat(id::text, 400000)"),
+        (5, "nextval('ro_numbers')", "v = currval('ro_numbers')::text"),
+    ] {
+        let sql = format!(
+            "BEGIN; UPDATE ro_ahead SET v = {value} WHERE id <= {rows} RETURNING id, {is_right}"
+        );
+        let expected: Vec<_> = (1..=rows).map(|id| format!("{id},t")).collect();
+        ensure!(flat(&one.run(&sql)?) == expected.join(";"), "{sql}");
+        one.run("ROLLBACK")?;
+    }
+    fails(&one, "UPDATE ro_ahead SET v = 1 / (id - 3)", "22012")?;
+    // These take one row.
+    let all = "FROM ro_ahead WHERE id < 9 FOR UPDATE";
+    for sql in [
+        format!("SELECT {all} LIMIT 1"),
+        format!("DECLARE rows CURSOR FOR SELECT {all}; FETCH rows"),
+        format!("DO 'DECLARE n int; BEGIN SELECT id INTO n {all}; END'"),
+    ] {
+        one.run(&format!("BEGIN; {sql}"))?;
+        ensure!(a.run(3, &format!("SELECT id {all} SKIP LOCKED"))?.len() == 7, "{sql}");
+        one.run("ROLLBACK")?;
+    }
+    Ok(())
+}
+
+fn a_row_that_no_longer_matches_is_only_held(a: &Arena) -> Result<()> {
+    table(a, "ro_passed")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    two.run("BEGIN; UPDATE ro_passed SET v = 1 WHERE id = 1")?;
+    while_waits(a, 1, &one, "BEGIN; UPDATE ro_passed SET v = 2 WHERE v = 0", || {
+        Ok(two.run("COMMIT").map(drop)?)
+    })??;
+    let insert = |id| {
+        format!(
+            "SET lock_timeout = 200; INSERT INTO ro_passed VALUES ({id}) ON CONFLICT DO NOTHING"
+        )
+    };
+    two.run(&insert(1))?;
+    fails(&two, &insert(2), "55P03")?;
+    fails(&two, "SELECT FROM ro_passed WHERE id = 1 FOR SHARE NOWAIT", "55P03")
+}

@@ -46,6 +46,7 @@ checks!("row_waits":
     keys_of_enums,
     a_value_that_is_reached_on_many_ways,
     a_child_keeps_no_update_of_its_parent_waiting,
+    a_job_that_has_just_moved_is_skipped,
 );
 
 /// For checks that tell by this limit which rows use up a place.
@@ -783,5 +784,25 @@ fn skipped_rows_are_not_kept(a: &Arena) -> Result<()> {
     workers[0].run("ROLLBACK")?;
     let got = a.on(3)?.one(take)?;
     ensure!(got == "1", "from job {got} on instead of the first");
+    Ok(())
+}
+
+/// The cursor stands for the time that a statement takes to ask other nodes, which one server does not need.
+fn a_job_that_has_just_moved_is_skipped(a: &Arena) -> Result<()> {
+    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE TABLE rw_staged(id int, done bool, PRIMARY KEY (id, done)) PARTITION BY LIST (done);
+         CREATE TABLE rw_staged_open PARTITION OF rw_staged FOR VALUES IN (false);
+         CREATE TABLE rw_staged_done PARTITION OF rw_staged DEFAULT;
+         INSERT INTO rw_staged VALUES (1, false), (2, false)",
+    )?;
+    let worker = a.on(2)?;
+    worker.run("BEGIN; DECLARE jobs CURSOR FOR SELECT id FROM rw_staged ORDER BY id FOR UPDATE SKIP LOCKED")?;
+    a.run(1, "UPDATE rw_staged SET done = true WHERE id = 1")?;
+    a.expect("SELECT id FROM rw_staged_done", "1")?;
+    ensure!(worker.one("FETCH jobs")? == "2", "the first job is done");
     Ok(())
 }

@@ -135,7 +135,11 @@ impl Marked {
                     "A transaction of another node has locked it."
                 );
             }
-            got != Got::Busy
+            // It was locked a moment ago, and has gone during the round trip. If to another partition, the server would say 40001.
+            let has_gone = got == Got::Needless
+                && waits == LockWaitPolicy::LockWaitSkip
+                && !statement_hooks::keeps_its_snapshot();
+            got != Got::Busy && !has_gone
         }
     }
 

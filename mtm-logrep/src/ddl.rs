@@ -63,7 +63,10 @@ impl Flags {
     /// What is to be dropped may be missing: a failed REINDEX CONCURRENTLY left it on the origin
     /// alone.
     pub const MISSING_OK: Self = Self(1 << 6);
-    const ALL: u16 = (1 << 7) - 1;
+    /// The unique index that a session builds takes other nodes' duplicates until that session gets a
+    /// [`Message::End`]. Never in the log.
+    pub const LENIENT: Self = Self(1 << 7);
+    const ALL: u16 = (1 << 8) - 1;
 
     /// Both sets.
     #[must_use]

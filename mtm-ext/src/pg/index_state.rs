@@ -11,6 +11,8 @@ pub struct IndexState {
     pub ready: bool,
     /// It exists for those who write.
     pub live: bool,
+    /// It is to refuse duplicates.
+    pub is_unique: bool,
     /// It has rows of its own, and not only parts.
     pub is_plain: bool,
 }
@@ -27,9 +29,10 @@ impl IndexState {
             }
             let form = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_index>();
             let (valid, ready, live) = (form.indisvalid, form.indisready, form.indislive);
+            let is_unique = form.indisunique;
             pg_sys::ReleaseSysCache(row);
             let is_plain = pg_sys::get_rel_relkind(index) as u8 == pg_sys::RELKIND_INDEX;
-            Some(Self { valid, ready, live, is_plain })
+            Some(Self { valid, ready, live, is_unique, is_plain })
         }
     }
 }

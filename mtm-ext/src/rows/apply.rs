@@ -748,9 +748,7 @@ impl Applier {
                         before.restore();
                         Settings::keep()
                     });
-                    if self.is_committed {
-                        open.tolerate();
-                    }
+                    open.tolerate(self.is_committed);
                     open
                 }
             };

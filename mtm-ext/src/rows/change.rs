@@ -16,6 +16,7 @@ use super::find::{holder, is_passed_over};
 use super::lock_wait::wait_for_row;
 use super::open_table::Open;
 use super::{error, keyless_scan, refreshed};
+use crate::ddl::concurrently::lenience;
 use crate::pg::compat;
 
 /// What became of one attempt to change a row.
@@ -183,7 +184,12 @@ unsafe fn index_entries(
         if (*open.relinfo).ri_NumIndices == 0 {
             return core::ptr::null_mut();
         }
-        compat::insert_index_entries(open.relinfo, slot, open.estate, update, open.tolerant)
+        let doubtful =
+            compat::insert_index_entries(open.relinfo, slot, open.estate, update, open.tolerant);
+        if !doubtful.is_null() && !open.tolerant.is_null() {
+            lenience::note_duplicate();
+        }
+        doubtful
     }
 }
 

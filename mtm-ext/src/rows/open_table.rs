@@ -5,6 +5,7 @@ use pgrx::pg_sys;
 use super::check::{Rule, rules};
 use super::find::Finder;
 use super::target::Target;
+use crate::ddl::concurrently::lenience;
 use crate::pg::compat;
 use crate::pg::memory::memory_context;
 use crate::pg::rights::User;
@@ -113,15 +114,16 @@ impl Open {
     }
 
     /// What is committed elsewhere comes in: an index that is not valid must not refuse it. It may
-    /// never have been enforced there.
-    pub(super) fn tolerate(&mut self) {
+    /// never have been enforced there. Nor must one that the origin may still be building refuse anything else.
+    pub(super) fn tolerate(&mut self, is_committed: bool) {
         // SAFETY: the indexes are open; the list lives as long as the table is.
         unsafe {
             let before = pg_sys::MemoryContextSwitchTo(self.context);
             let n = (*self.relinfo).ri_NumIndices as usize;
             for i in 0..n {
                 let index = (**(*self.relinfo).ri_IndexRelationDescs.add(i)).rd_index;
-                if !(*index).indisvalid {
+                if !(*index).indisvalid && (is_committed || lenience::applies((*index).indexrelid))
+                {
                     self.tolerant = pg_sys::lappend_oid(self.tolerant, (*index).indexrelid);
                 }
             }

@@ -158,6 +158,7 @@ mod tables;
 mod time_zones;
 mod tripwire;
 mod twophase;
+mod unique_builds;
 mod unlogged;
 mod unsent_writes;
 mod upgrade;
@@ -260,6 +261,7 @@ const GROUPS: &[&[Check]] = &[
     chosen::CHECKS,
     concurrently::CHECKS,
     concurrently_races::CHECKS,
+    unique_builds::CHECKS,
     maintenance::CHECKS,
     direct_changes::CHECKS,
     sequences::CHECKS,

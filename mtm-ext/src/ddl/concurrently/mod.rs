@@ -18,7 +18,9 @@
 mod apply;
 mod definition;
 mod detach;
+mod duplicates;
 mod leftovers;
+pub(crate) mod lenience;
 mod peers;
 mod roles;
 mod steps;
@@ -71,6 +73,8 @@ struct UnderWay {
     /// The index, or the table and its partition: they may get other names between two transactions.
     objects: [pg_sys::Oid; 2],
     peers: Peers,
+    /// See [`lenience`].
+    is_lenient: bool,
     /// Its last transaction is on its way.
     ends: bool,
 }
@@ -146,7 +150,18 @@ pub(super) unsafe fn begin(stmt: *const pg_sys::Node, text: &[u8], flags: Flags)
     let (commits, index, objects, ends) = (0, None, [pg_sys::InvalidOid; 2], false);
     let rights = super::revoked_rights::list(text);
     let (roles, peers) = (Roles::current(), Peers::default());
-    let new = UnderWay { kind, context, roles, rights, commits, index, objects, peers, ends };
+    let new = UnderWay {
+        kind,
+        context,
+        roles,
+        rights,
+        commits,
+        index,
+        objects,
+        peers,
+        is_lenient: false,
+        ends,
+    };
     UNDER_WAY.set(Some(new));
     true
 }
@@ -164,8 +179,9 @@ pub(crate) fn before_commit() {
         work.commits += 1;
         match (work.kind, work.commits) {
             (Kind::Create, 1) => work.create(),
+            (Kind::Create, 2) if work.is_lenient => lenience::grant(work.objects[0]),
             // The table is locked here against other changes of the schema for the last time.
-            (Kind::Create, 3) => work.peers.wait_for(|| build_step(work.objects[0])),
+            (Kind::Create, 3) => work.await_builds(),
             (Kind::Drop, 1) => work.invalidate(),
             (Kind::Drop, 2) => work.retire(),
             (Kind::Detach, 1) => work.detach(),
@@ -206,7 +222,9 @@ pub(super) fn finish() {
 pub(crate) fn transaction_ended(committed: bool) {
     // Whatever happens to the sessions on other nodes is not this transaction's business.
     let over = |work: &mut Option<UnderWay>| work.take_if(|work| !committed || work.ends);
-    drop(UNDER_WAY.with_borrow_mut(over));
+    if UNDER_WAY.with_borrow_mut(over).is_some() {
+        lenience::forget();
+    }
     if !committed {
         steps::forget_all_complete();
     }
@@ -224,13 +242,29 @@ impl UnderWay {
         let Some(index) = changed_index() else { return };
         let name = catalog::qualified_name(index);
         let text = definition::text(index, &self.context.text);
-        self.peers = Peers::begin_as(self.roles, self.step(b"REINDEX INDEX CONCURRENTLY ", &name));
+        let flags = build_flags(index);
+        self.is_lenient = flags.has(Flags::LENIENT);
+        let step = Statement { flags, ..self.step(b"REINDEX INDEX CONCURRENTLY ", &name) };
+        self.peers = Peers::begin_as(self.roles, step);
         self.index = Some(name);
         self.objects[0] = index;
         generated_names::told();
         let statement = Statement { text, ..self.context.clone() };
         Announcement { lists: self.rights.take().into_iter().collect(), statement }.write();
         super::changed_objects::defined_concurrently(index);
+    }
+
+    /// The index has all rows here. Afterwards it is complete on all members.
+    fn await_builds(&mut self) {
+        let [index, _] = self.objects;
+        self.peers.wait_for(|| build_step(index));
+        if self.is_lenient {
+            steps::await_writers(steps::table_of(index));
+            self.peers.end_lenience();
+            steps::enforce(index, None);
+            lenience::forget();
+            self.peers.wait_for(|| build_step(index));
+        }
     }
 
     fn invalidate(&mut self) {
@@ -252,6 +286,12 @@ impl UnderWay {
 /// The step that builds an index, by the name that it has now; `None` if it is gone.
 fn build_step(index: pg_sys::Oid) -> Option<Vec<u8>> {
     Some([b"REINDEX INDEX CONCURRENTLY ", &catalog::qualified_name_if_there(index)?[..]].concat())
+}
+
+/// Its flags. Older releases enforce an index as soon as they have built it.
+fn build_flags(index: pg_sys::Oid) -> Flags {
+    let is_unique = IndexState::of(index).is_some_and(|state| state.is_unique);
+    if is_unique && session::writes(Protocol::THIRD) { Flags::LENIENT } else { Flags::NONE }
 }
 
 pub(super) fn replicate(statement: Statement) {
@@ -361,10 +401,17 @@ pub(super) unsafe fn repair(pstmt: *const pg_sys::PlannedStmt, top_level: bool) 
         let text = build_step(index).unwrap_or_else(|| steps::dropped_meanwhile());
         context::statement(text, Rows::Ordinary, Flags::NONE)
     };
-    let roles = Roles::current();
-    let mut peers = Peers::begin_as(roles, step());
-    steps::between_transactions(|| steps::build(index));
+    let (roles, flags) = (Roles::current(), build_flags(index));
+    let is_lenient = flags.has(Flags::LENIENT);
+    let mut peers = Peers::begin_as(roles, Statement { flags, ..step() });
+    steps::between_transactions(|| steps::build(index, is_lenient));
     peers.wait_for(|| build_step(index));
+    if is_lenient {
+        peers.end_lenience();
+        // Its locks must not outlast it: others may need them before this one's peers are done.
+        steps::between_transactions(|| steps::transaction(steps::complete));
+        peers.wait_for(|| build_step(index));
+    }
     apply::make_valid(index, true);
     steps::forget_complete(index);
     let context = step();
@@ -379,6 +426,7 @@ pub(super) unsafe fn repair(pstmt: *const pg_sys::PlannedStmt, top_level: bool) 
         index: None,
         objects,
         peers,
+        is_lenient,
         ends,
     }));
     true

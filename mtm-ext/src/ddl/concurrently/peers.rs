@@ -7,7 +7,7 @@ use crate::pg::proc::{self, Interest};
 use crate::pg::{bgworker, lockwait, node_sessions, session, shmem, sqlrun};
 use crate::{guc, report};
 use mtm_core::{Instant, NodeId, NodeSet};
-use mtm_logrep::ddl::{Message, Statement};
+use mtm_logrep::ddl::{Flags, Message, Statement};
 use mtm_node::protocol::Protocol;
 use pgrx::{PgSqlErrorCode, pg_sys};
 
@@ -24,7 +24,8 @@ const PREPARE: &str = concat!(
     known_from_library!("PROCEDURE pg_temp.mtm_index_step(bytea)", "index_step_wrapper")
 );
 
-const CALL: &str = "CALL pg_temp.mtm_index_step($1)";
+/// With the type no namesake fits better: users' functions may have run in the session.
+const CALL: &str = "CALL pg_temp.mtm_index_step($1::pg_catalog.bytea)";
 
 /// What the other members do of a statement.
 #[derive(Default)]
@@ -125,6 +126,17 @@ impl Peers {
         }
         conn.send_with(CALL, &[&argument(step)])?;
         Ok(Session { node, conn, done: false })
+    }
+
+    /// All have built a lenient index, and are to enforce it now. Who begins anew does so from the start.
+    pub(super) fn end_lenience(&mut self) {
+        if let Some(step) = &mut self.step {
+            step.flags = Flags::NONE;
+        }
+        let end = crate::pg::conn::bytea(&Message::End.encode());
+        self.sessions.retain_mut(|session| {
+            core::mem::take(&mut session.done) && session.conn.send_with(CALL, &[&end]).is_ok()
+        });
     }
 
     /// Waits until every member has done its part; an ERROR when one cannot. Who is left out

@@ -2,13 +2,13 @@
 //! use. The steps are the server's own (`DefineIndex` and `index_drop` with CONCURRENTLY).
 
 use super::super::{applying, context, permission_checks};
-use super::detach;
 use super::roles::{self, Roles};
+use super::{detach, duplicates, lenience};
 use crate::ddl::permission_checks::{Right, check};
 use crate::pg::index_state::IndexState;
 use crate::pg::parse::{c_text, elements, look_up, parse_one, tag};
 use crate::pg::{lockwait, proc, rights, session, shmem, sqlrun, xact};
-use mtm_logrep::ddl::{Message, Statement};
+use mtm_logrep::ddl::{Flags, Message, Statement};
 use pgrx::pg_sys::{self, NodeTag};
 use pgrx::{PgSqlErrorCode, ereport};
 use std::cell::{Cell, RefCell};
@@ -19,7 +19,12 @@ const LOOK_US: u64 = 10_000;
 /// For how long a valid index may be one to which that step has not happened yet, in microseconds.
 const ARRIVES_US: u64 = 1_000_000;
 
+/// A step of another node's statement, and whose it is.
+type Origin = (Statement, Roles);
+
 thread_local! {
+    /// What waits for [`complete`].
+    static LENIENT: Cell<Option<(pg_sys::Oid, Option<Origin>)>> = const { Cell::new(None) };
     /// What this session says to be complete.
     static NOTED: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
     /// Who had the names in the step when its origin began with it here.
@@ -30,7 +35,11 @@ thread_local! {
 /// which stays connected as long as the statement runs.
 pub(crate) fn perform(payload: &[u8]) {
     session::leave_last_connections();
-    let Ok(Message::Statement(statement)) = Message::decode(payload) else {
+    let message = Message::decode(payload);
+    if matches!(message, Ok(Message::End)) {
+        return transaction(complete);
+    }
+    let Ok(Message::Statement(statement)) = message else {
         ereport!(ERROR, PgSqlErrorCode::ERRCODE_PROTOCOL_VIOLATION, "not a step of a statement");
     };
     ROLES.set(ROLES.get().or_else(|| transaction(|| Roles::named_in(&statement))));
@@ -85,7 +94,8 @@ pub(crate) fn perform(payload: &[u8]) {
     if is_drop {
         retire(index, table);
     } else {
-        build_locked(index, table, Some((&statement, roles)));
+        let is_lenient = statement.flags.has(Flags::LENIENT);
+        build_locked(index, table, Some((statement, roles)), is_lenient);
     }
 }
 
@@ -150,64 +160,116 @@ pub(super) fn transaction<R>(body: impl FnOnce() -> R) -> R {
 }
 
 /// Builds an invalid index beside those who write. Afterwards it is complete and stays so, and still
-/// invalid. Until [`forget_complete`] or an ERROR, others know that it is.
-pub(super) fn build(index: pg_sys::Oid) {
+/// invalid. Until [`forget_complete`] or an ERROR, others know that it is. If it `is_lenient`, that takes [`complete`].
+pub(super) fn build(index: pg_sys::Oid, is_lenient: bool) {
     let table = lock_table(index);
     // It may have got another owner during the wait.
     transaction(|| check(index, Right::Reindex, rights::User::current().role()));
-    build_locked(index, table, None);
+    build_locked(index, table, None, is_lenient);
 }
 
-/// The same, and gives back the lock on its table. With the settings of `origin`, if any: expressions may read them.
-fn build_locked(index: pg_sys::Oid, table: pg_sys::LockRelId, origin: Option<(&Statement, Roles)>) {
+/// The same, and gives back the lock on its table.
+fn build_locked(
+    index: pg_sys::Oid,
+    table: pg_sys::LockRelId,
+    origin: Option<Origin>,
+    is_lenient: bool,
+) {
     // Another statement may be about to make valid what it has built: that must not be emptied.
-    let is_built = transaction(|| {
-        let state = keep_name(index);
-        state.valid || state.ready && is_complete(index)
+    let (is_built, is_doubtful) = transaction(|| {
+        let (state, is_doubtful) = (keep_name(index), lenience::is_granted(index));
+        (state.valid || state.ready && (is_doubtful || is_complete(index)), is_doubtful)
     });
+    let is_lenient = is_lenient && !is_built && !is_doubtful;
     let oldest = match is_built {
         // SAFETY: inside a transaction.
         true => transaction(|| unsafe { (*pg_sys::GetTransactionSnapshot()).xmin }),
-        false => fill(index, table, origin),
+        false => fill(index, table, origin.as_ref(), is_lenient),
     };
-    transaction(|| note_complete(index));
+    if is_lenient {
+        transaction(|| await_writers(table.relId));
+        LENIENT.set(Some((index, origin)));
+    } else {
+        if is_doubtful {
+            transaction(|| enforce(index, origin.as_ref()));
+        }
+        transaction(|| note_complete(index));
+    }
     unlock(table, pg_sys::ShareUpdateExclusiveLock);
     // SAFETY: in a transaction without a snapshot, so that nobody waits for this one meanwhile.
     transaction(|| unsafe { pg_sys::WaitForOlderSnapshots(oldest, false) });
+}
+
+/// Waits for those who may have written while the index lacked rows: other nodes must be lenient until they commit.
+pub(super) fn await_writers(table: pg_sys::Oid) {
+    // SAFETY: no catalog is being read. Who builds another index would wait for that snapshot.
+    unsafe { pg_sys::InvalidateCatalogSnapshot() };
+    let table = pg_sys::LockRelId { relId: table, dbId: xact::my_database().into() };
+    wait_for_lockers(&table, pg_sys::ShareLock);
+}
+
+/// All nodes have built the index that this session has left lenient, if any. Inside a transaction.
+pub(super) fn complete() {
+    if let Some((index, origin)) = LENIENT.take() {
+        enforce(index, origin.as_ref());
+        note_complete(index);
+        lenience::forget();
+    }
+}
+
+/// From now on a unique index refuses duplicates; an ERROR if it has some. Inside a transaction.
+pub(super) fn enforce(index: pg_sys::Oid, origin: Option<&Origin>) {
+    if !lenience::end(index) {
+        return;
+    }
+    let table = table_of(index);
+    // SAFETY: inside a transaction any OID can be locked, also one that is gone by then.
+    unsafe { pg_sys::LockRelationOid(table, pg_sys::AccessShareLock.cast_signed()) };
+    if !keep_name(index).ready {
+        dropped_meanwhile();
+    }
+    // SAFETY: both are locked, and it is ready.
+    with_settings(origin, || unsafe { duplicates::refuse(table, index) });
+}
+
+/// With a snapshot, and with the settings of `origin`, if any: expressions may read them.
+fn with_settings(origin: Option<&Origin>, body: impl FnOnce()) {
+    let Some((origin, roles)) = origin else { return sqlrun::with_snapshot(body) };
+    applying::as_schema_change(|| {
+        crate::rows::large_objects::functions_begin();
+        context::within(&roles.put_into(origin), false, || {
+            // Not locked: who renames them would wait for the whole build.
+            roles.require(Some(Roles::current()));
+            sqlrun::with_snapshot(body);
+        });
+    });
 }
 
 /// Puts all rows into the index. Snapshots that are older than what it returns may see others.
 fn fill(
     index: pg_sys::Oid,
     table: pg_sys::LockRelId,
-    origin: Option<(&Statement, Roles)>,
+    origin: Option<&Origin>,
+    is_lenient: bool,
 ) -> pg_sys::TransactionId {
-    let with_settings = |body: &mut dyn FnMut()| match origin {
-        Some((origin, roles)) => applying::as_schema_change(|| {
-            crate::rows::large_objects::functions_begin();
-            context::within(&roles.put_into(origin), false, || {
-                // Not locked: who renames them would wait for the whole build.
-                roles.require(Some(Roles::current()));
-                sqlrun::with_snapshot(body);
-            });
-        }),
-        None => sqlrun::with_snapshot(body),
-    };
     let is_new = transaction(|| prepare(index));
     // Who writes knows of the index from here on, and who has read a former one is done with it.
     let others = if is_new { pg_sys::ShareLock } else { pg_sys::AccessExclusiveLock };
     transaction(|| wait_for_lockers(&table, others));
     transaction(|| {
-        with_settings(&mut || {
+        with_settings(origin, || {
             empty(index);
             // SAFETY: invalid and not kept up to date by anybody; the table is locked.
             unsafe { pg_sys::index_concurrently_build(table.relId, index) };
         });
+        if is_lenient {
+            lenience::grant(index);
+        }
     });
     transaction(|| wait_for_lockers(&table, pg_sys::ShareLock));
     let mut oldest = pg_sys::TransactionId::from(0);
     transaction(|| {
-        with_settings(&mut || {
+        with_settings(origin, || {
             // SAFETY: the snapshot is taken after the wait, is active, and is given back here.
             unsafe {
                 let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetTransactionSnapshot());
@@ -344,6 +406,8 @@ pub(super) fn note_complete(index: pg_sys::Oid) {
 /// After an ERROR, which such locks would outlast.
 pub(super) fn forget_all_complete() {
     NOTED.take().into_iter().for_each(forget_complete);
+    LENIENT.take();
+    lenience::forget();
 }
 
 pub(super) fn forget_complete(index: pg_sys::Oid) {

@@ -145,6 +145,8 @@ pub struct Header {
     pub has_table_locks: AtomicU32,
     /// So many times a sequence was set, perhaps back.
     pub sequences_set: AtomicU64,
+    /// So many rows of other nodes may have been duplicates in an index that was not valid.
+    pub duplicates_taken: AtomicU64,
     /// When the replay of `replay_from` began; monotonic us.
     pub replay_begun_us: AtomicU64,
     /// Where in that node's log it began.

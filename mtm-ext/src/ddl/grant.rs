@@ -7,7 +7,7 @@ use pgrx::pg_sys::{self, DropBehavior, NodeTag, ObjectType};
 /// The statement for these objects only: names as they are written.
 ///
 /// # Safety
-/// `stmt` is about tables, sequences, functions, databases or large objects.
+/// `stmt` is about tables, sequences, functions, schemas, databases or large objects.
 pub(super) unsafe fn text(stmt: *const pg_sys::GrantStmt, objects: &[Vec<u8>]) -> Vec<u8> {
     let names = objects.join(&b", "[..]);
     // SAFETY: a valid GrantStmt; its lists hold what the parser puts there.
@@ -26,6 +26,7 @@ pub(super) unsafe fn text(stmt: *const pg_sys::GrantStmt, objects: &[Vec<u8>]) -
         let kind: &[u8] = match (*stmt).objtype {
             ObjectType::OBJECT_DATABASE => b"DATABASE",
             ObjectType::OBJECT_LARGEOBJECT => b"LARGE OBJECT",
+            ObjectType::OBJECT_SCHEMA => b"SCHEMA",
             ObjectType::OBJECT_SEQUENCE => b"SEQUENCE",
             ObjectType::OBJECT_FUNCTION
             | ObjectType::OBJECT_PROCEDURE

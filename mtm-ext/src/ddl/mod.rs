@@ -108,6 +108,7 @@ mod temporary;
 mod temporary_conversions;
 mod temporary_dependencies;
 mod temporary_in_scripts;
+mod temporary_schemas;
 mod temporary_trial;
 mod text_checks;
 mod touched_relations;

@@ -7,7 +7,7 @@ use super::temporary::{Temporary, temporary};
 use super::text_checks::check_text;
 use super::{
     create_table_as, internal_triggers, mark_replicable, passwords, sets, temporary_conversions,
-    temporary_dependencies, temporary_trial, unlogged,
+    temporary_dependencies, temporary_schemas, temporary_trial, unlogged,
 };
 use crate::pg::parse::{c_text, elements, look_up, tag};
 use crate::pg::{catalog, compat, session};
@@ -107,6 +107,10 @@ pub(super) unsafe fn shipment(
                 if !(*stmt.cast::<pg_sys::AlterEnumStmt>()).oldVal.is_null() =>
             {
                 unlogged::note_reshaping();
+                (Rows::Ordinary, Flags::NONE)
+            }
+            NodeTag::T_RenameStmt => {
+                temporary_schemas::refuse_renaming(stmt.cast());
                 (Rows::Ordinary, Flags::NONE)
             }
             NodeTag::T_DropStmt => {

@@ -1,7 +1,7 @@
 //! Whether a statement is about temporary objects, which no peer has.
 
-use super::{create_like, grant, temporary_dependencies};
-use crate::pg::parse::{elements, qualified, strings, tag};
+use super::{create_like, grant, temporary_dependencies, temporary_schemas};
+use crate::pg::parse::{bytes, elements, qualified, quoted, strings, tag};
 use pgrx::pg_sys::{self, NodeTag, ObjectType};
 use std::ffi::{CStr, c_char};
 
@@ -50,6 +50,12 @@ pub(crate) unsafe fn temporary(stmt: *mut pg_sys::Node, text: &CStr) -> Temporar
             NodeTag::T_ViewStmt => all(view(stmt.cast(), text)),
             NodeTag::T_DropStmt => dropped(stmt.cast()),
             NodeTag::T_GrantStmt => granted(stmt.cast()),
+            NodeTag::T_AlterDefaultPrivilegesStmt => {
+                match temporary_schemas::of_defaults(stmt.cast()) {
+                    each if each.contains(&true) && each.contains(&false) => Temporary::Inseparable,
+                    each => all(each.contains(&true)),
+                }
+            }
             NodeTag::T_CreateStatsStmt => {
                 let stmt = stmt.cast::<pg_sys::CreateStatsStmt>();
                 let (names, relations) = ((*stmt).defnames, (*stmt).relations);
@@ -225,8 +231,9 @@ unsafe fn creation(names: *mut pg_sys::List) -> bool {
     let mut last = core::ptr::null_mut();
     // SAFETY: a list of String nodes; an unknown schema raises the statement's own error.
     let namespace = unsafe { pg_sys::QualifiedNameGetCreationNamespace(names, &raw mut last) };
-    // SAFETY: reads a variable of the session.
-    unsafe { pg_sys::isTempNamespace(namespace) }
+    // Also in another session's: only relations does the server refuse there.
+    // SAFETY: a cache look-up of the schema that was just found.
+    unsafe { pg_sys::isAnyTempNamespace(namespace) }
 }
 
 /// Whether this existing relation is temporary; false if there is none.
@@ -267,6 +274,9 @@ unsafe fn object(kind: ObjectType::Type, object: *mut pg_sys::Node) -> bool {
             }
             ObjectType::OBJECT_COLUMN | ObjectType::OBJECT_TABCONSTRAINT => {
                 tag(object) == NodeTag::T_List && named(object.cast(), 1)
+            }
+            ObjectType::OBJECT_SCHEMA if tag(object) == NodeTag::T_String => {
+                temporary_schemas::is_one(&bytes((*object.cast::<pg_sys::String>()).sval))
             }
             _ => temporary_dependencies::named(kind, object).is_some_and(|found| {
                 temporary_dependencies::is_temporary(found.classId, found.objectId)
@@ -332,7 +342,18 @@ unsafe fn view(stmt: *mut pg_sys::ViewStmt, text: &CStr) -> bool {
     }
 }
 
-/// DROP of several relations may name both kinds.
+/// The name of a schema or a relation as it is written.
+unsafe fn written(name: *mut pg_sys::Node) -> Vec<u8> {
+    // SAFETY: the one is a String node, the other a list of them.
+    unsafe {
+        match tag(name) {
+            NodeTag::T_String => quoted(&bytes((*name.cast::<pg_sys::String>()).sval)),
+            _ => qualified(&strings(name.cast())),
+        }
+    }
+}
+
+/// DROP of several relations or schemas may name both kinds.
 unsafe fn dropped(stmt: *mut pg_sys::DropStmt) -> Temporary {
     // SAFETY: a valid DropStmt.
     let (kind, list) = unsafe { ((*stmt).removeType, (*stmt).objects) };
@@ -354,10 +375,11 @@ unsafe fn dropped(stmt: *mut pg_sys::DropStmt) -> Temporary {
         ObjectType::OBJECT_VIEW => b"VIEW",
         ObjectType::OBJECT_MATVIEW => b"MATERIALIZED VIEW",
         ObjectType::OBJECT_FOREIGN_TABLE => b"FOREIGN TABLE",
+        ObjectType::OBJECT_SCHEMA => b"SCHEMA",
         _ => return Temporary::Inseparable,
     };
-    // SAFETY: relations are named by lists of String nodes.
-    let names = permanent.iter().map(|&one| unsafe { qualified(&strings(one.cast())) });
+    // SAFETY: the parser's names of relations or schemas.
+    let names = permanent.iter().map(|&one| unsafe { written(one) });
     let names = names.collect::<Vec<_>>().join(&b", "[..]);
     // SAFETY: a valid DropStmt.
     let (missing_ok, behavior) = unsafe { ((*stmt).missing_ok, (*stmt).behavior) };
@@ -397,6 +419,11 @@ unsafe fn granted(stmt: *mut pg_sys::GrantStmt) -> Temporary {
     {
         // SAFETY: relations of a valid GrantStmt.
         Temporary::Without(unsafe { grant::text(stmt, &grant::relation_names(&permanent)) })
+    } else if kind == ObjectType::OBJECT_SCHEMA {
+        // SAFETY: schemas of a valid GrantStmt.
+        Temporary::Without(unsafe {
+            grant::text(stmt, &permanent.into_iter().map(|one| written(one)).collect::<Vec<_>>())
+        })
     } else {
         Temporary::Inseparable
     }

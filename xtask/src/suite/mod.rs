@@ -155,6 +155,7 @@ mod stream_order;
 mod stream_reader;
 mod table_locks;
 mod tables;
+mod temporary_names;
 mod time_zones;
 mod tripwire;
 mod twophase;
@@ -246,6 +247,7 @@ const GROUPS: &[&[Check]] = &[
     scram_keys::CHECKS,
     newer_copies::CHECKS,
     catalogs::CHECKS,
+    temporary_names::CHECKS,
     unlogged::CHECKS,
     encodings::CHECKS,
     wraparound::CHECKS,

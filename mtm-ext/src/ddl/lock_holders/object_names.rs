@@ -29,7 +29,8 @@ impl Name {
         let (schema, word) = (version.name.0, version.name.1?);
         // SAFETY: look-ups inside a transaction, which give null or a copy.
         let (schema, role) = unsafe {
-            if schema.is_some_and(|schema| pg_sys::isAnyTempNamespace(schema)) {
+            let itself = (class == pg_sys::NamespaceRelationId).then_some(oid);
+            if schema.or(itself).is_some_and(|schema| pg_sys::isAnyTempNamespace(schema)) {
                 return None;
             }
             let schema = schema.map(|schema| bytes(pg_sys::get_namespace_name(schema)));

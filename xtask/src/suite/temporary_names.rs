@@ -1,0 +1,59 @@
+//! Statements that name a session's temporary schema, or look into its tables.
+
+use super::arena::Arena;
+use super::checks;
+use super::value_waits::fails;
+use anyhow::{Context, Result, ensure};
+
+checks!("temporary_names":
+    schemas_are_each_nodes_own,
+);
+
+fn schemas_are_each_nodes_own(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE ROLE tn_guest; CREATE SCHEMA tn_common")?;
+    let session = a.on(1)?;
+    session.run("CREATE TEMP TABLE tn_own(v text)")?;
+    let own = session.one("SELECT pg_my_temp_schema()::regnamespace")?;
+    let toast = own.replace("pg_", "pg_toast_");
+    // As if a session with the same number had had temporary tables there.
+    super::failing::admin(a, 2)?.run(&format!(
+        "SET allow_system_table_mods = on; CREATE SCHEMA IF NOT EXISTS {own}; CREATE SCHEMA IF NOT EXISTS {toast}"
+    ))?;
+    for schema in [&toast, &own] {
+        let state = format!(
+            "SELECT nspowner, nspacl, obj_description(n.oid, 'pg_namespace'),
+                    (SELECT count(*) FROM pg_depend WHERE refobjid = n.oid AND classid <> 'pg_proc'::regclass)
+             FROM pg_namespace n WHERE nspname = '{schema}'"
+        );
+        for statement in [
+            "GRANT USAGE ON SCHEMA @ TO tn_guest",
+            "REVOKE ALL ON SCHEMA @ FROM tn_guest",
+            "GRANT CREATE ON SCHEMA tn_common, @ TO tn_guest",
+            "COMMENT ON SCHEMA @ IS 'mine'",
+            "ALTER DEFAULT PRIVILEGES IN SCHEMA @ GRANT SELECT ON TABLES TO tn_guest",
+            "ALTER DEFAULT PRIVILEGES IN SCHEMA @ REVOKE SELECT ON TABLES FROM tn_guest",
+            "CREATE TYPE @.tn_kind AS ENUM ()",
+            "ALTER SCHEMA @ OWNER TO tn_guest",
+        ] {
+            let statement = statement.replace('@', schema);
+            let (here, there) = (a.ask(1, &state)?, a.ask(2, &state)?);
+            session.run(&statement).with_context(|| statement.clone())?;
+            ensure!(a.ask(1, &state)? != here, "{statement} has done nothing");
+            ensure!(a.ask(2, &state)? == there, "{statement} has reached node 2");
+        }
+    }
+    a.expect("SELECT has_schema_privilege('tn_guest', 'tn_common', 'CREATE')", "t")?;
+    fails(&session, &format!("ALTER SCHEMA {own} RENAME TO tn_lasting"), "0A000")?;
+    let both = format!(
+        "ALTER DEFAULT PRIVILEGES IN SCHEMA tn_common, {own} GRANT SELECT ON TABLES TO tn_guest"
+    );
+    fails(&session, &both, "0A000")?;
+
+    session.run(&format!("DROP SCHEMA {own} CASCADE"))?;
+    session.run(&format!("DROP SCHEMA IF EXISTS {own}, tn_common, {toast} CASCADE"))?;
+    let left = format!(
+        "SELECT count(*) FROM pg_namespace WHERE nspname IN ('{own}', '{toast}', 'tn_common')"
+    );
+    ensure!([a.ask(1, &left)?, a.ask(2, &left)?] == ["0", "2"], "other schemas were dropped");
+    a.run(3, "DROP ROLE tn_guest").map(drop)
+}

@@ -50,6 +50,7 @@ unsafe extern "C-unwind" fn query_begins(desc: *const pg_sys::QueryDesc) {
         settings::query_begins(desc.addr(), plan);
         if !(*plan).resultRelations.is_null() {
             ddl::spare_from_delete(desc);
+            written_relations(plan).for_each(ddl::warn_of_catalog_write);
             keyless_notice::look(plan);
             replica_mode::begin(desc.addr(), || written_relations(plan));
         }
@@ -100,6 +101,7 @@ unsafe extern "C-unwind" fn utility_begins(stmt: *const pg_sys::Node) {
         })
     };
     if let Some(table) = table {
+        ddl::warn_of_catalog_write(table);
         replica_mode::begin(stmt.addr(), || core::iter::once(table));
     }
     settings::utility_begins(stmt.addr(), table);

@@ -298,7 +298,10 @@ impl<'a> Runner<'a> {
             let session = &self.clients[one.client].session;
             let heard = session.notifications().into_iter();
             let heard = heard.map(|(channel, payload)| format!("NOTIFY {channel} '{payload}'"));
-            let all = session.notices().into_iter().chain(one.said.into_iter().flatten());
+            // Some specs write to catalogs, of which a node is meant to warn.
+            let counts = |line: &String| !line.contains("direct changes of system catalog");
+            let all =
+                session.notices().into_iter().filter(counts).chain(one.said.into_iter().flatten());
             self.lines.extend(all.chain(heard).map(|line| format!("  {line}")));
         }
     }

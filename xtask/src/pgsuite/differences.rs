@@ -97,7 +97,14 @@ pub(super) fn compare(
 }
 
 fn differ(one: &Path, two: &Path) -> Result<Vec<Hunk>> {
-    let output = Command::new("diff").args(["-a", "-U0"]).args([one, two]).output();
+    // Tests write to catalogs here and there, of which a node is meant to warn.
+    let meant = [
+        "-I",
+        "^WARNING:  direct changes of system catalog ",
+        "-I",
+        "^HINT:  Make the same change on every other node",
+    ];
+    let output = Command::new("diff").args(["-a", "-U0"]).args(meant).args([one, two]).output();
     let output = output.context("cannot run diff")?;
     ensure!(output.status.code().is_some_and(|code| code < 2), "cannot read {}", one.display());
     Ok(read(&String::from_utf8_lossy(&output.stdout)))

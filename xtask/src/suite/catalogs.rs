@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 checks!("catalogs": tables_from_catalogs, views_of_catalogs, every_kind_of_column, expressions_with_users_types,
     expressions_in_a_superusers_table, types_with_other_numbers, constraints_are_validated_again,
-    cleaners_leave_our_tables_alone, a_column_widened_in_the_catalog);
+    cleaners_leave_our_tables_alone, a_column_widened_in_the_catalog, direct_writes_get_a_warning);
 
 const CATALOGS: [&str; 14] = [
     "pg_class",
@@ -110,6 +110,49 @@ fn a_column_widened_in_the_catalog(a: &Arena) -> Result<()> {
     a.run(1, widen)?;
     a.run(3, widen)?;
     a.run(1, "DROP TABLE k_widened").map(drop)
+}
+
+fn direct_writes_get_a_warning(a: &Arena) -> Result<()> {
+    let (client, repairer) = (a.on(1)?, admin(a, 1)?);
+    let update = "UPDATE pg_index SET indisvalid = true WHERE false";
+    for (session, sql, catalogs) in [
+        (&client, update, &["pg_index"][..]),
+        (
+            &client,
+            &format!("{update}; {update}; DELETE FROM pg_enum WHERE false"),
+            &["pg_index", "pg_enum"],
+        ),
+        (&client, &format!("DO $$ BEGIN {update}; END $$"), &["pg_index"]),
+        (
+            &client,
+            "WITH new AS (INSERT INTO pg_authid SELECT * FROM pg_authid LIMIT 0) SELECT",
+            &["pg_authid"],
+        ),
+        (&client, "COPY pg_description FROM '/dev/null'", &["pg_description"]),
+        (&client, &format!("EXPLAIN {update}"), &[]),
+        (&client, "UPDATE pg_settings SET setting = '5000' WHERE name = 'work_mem'", &[]),
+        (
+            &client,
+            "CREATE TABLE k_quiet(id serial); INSERT INTO k_quiet SELECT 1 FROM pg_am; DROP TABLE k_quiet",
+            &[],
+        ),
+        // One of its update scripts writes to pg_depend.
+        (
+            &client,
+            "BEGIN; DROP EXTENSION IF EXISTS seg CASCADE; CREATE EXTENSION seg; ROLLBACK",
+            &[],
+        ),
+        (&repairer, update, &[]),
+    ] {
+        session.run(sql)?;
+        let mut said = session.notices();
+        said.retain(|line| line.starts_with("WARNING"));
+        let warning = |name| {
+            format!("WARNING: direct changes of system catalog \"{name}\" stay on this node")
+        };
+        ensure!(said == catalogs.iter().map(warning).collect::<Vec<_>>(), "{sql}: {said:?}");
+    }
+    Ok(())
 }
 
 fn views_of_catalogs(a: &Arena) -> Result<()> {

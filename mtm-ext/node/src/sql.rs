@@ -47,6 +47,19 @@ pub fn behind_using(sql: &[u8], escapes: bool) -> Option<Vec<Option<Range<usize>
     Some(all)
 }
 
+/// The place behind the `table.column%TYPE` that begins at `from`; `None` if the text ends before.
+#[must_use]
+pub fn behind_column_type(sql: &[u8], from: usize) -> Option<usize> {
+    let mut at = from;
+    for part in [&b"%"[..], b"type"] {
+        while !sql.get(at..)?.get(..part.len())?.eq_ignore_ascii_case(part) {
+            at += step(sql, at, false)?;
+        }
+        at += part.len();
+    }
+    Some(at)
+}
+
 /// The text with `new` wherever it has the name `old`, which is in double quotes; `None` if it ends too early.
 #[must_use]
 pub fn with_name_replaced(sql: &[u8], old: &[u8], new: &[u8], escapes: bool) -> Option<Vec<u8>> {
@@ -133,7 +146,7 @@ fn dollars(text: &[u8]) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{behind_parentheses, behind_using, with_name_replaced};
+    use super::{behind_column_type, behind_parentheses, behind_using, with_name_replaced};
 
     fn rest(sql: &str, pairs: usize, escapes: bool) -> Option<&str> {
         behind_parentheses(sql.as_bytes(), 0, pairs, escapes).map(|end| &sql[end..])
@@ -165,6 +178,13 @@ mod tests {
         let last = " $$,$$ || ', using' -- the end, using";
         assert_eq!(found, [None, Some("(ARRAY[a, 1]) || ARRAY[2, 3]"), Some(last)]);
         assert_eq!(behind_using(b"USING 'a", false), None);
+    }
+
+    #[test]
+    fn a_columns_type_ends_with_its_keyword() {
+        let sql = br#"f(type."%type" /* %type */ % /* type */ Type)"#;
+        assert_eq!(behind_column_type(sql, 2), Some(sql.len() - 1));
+        assert_eq!(behind_column_type(b"t.a%typ", 0), None);
     }
 
     #[test]

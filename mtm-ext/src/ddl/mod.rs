@@ -106,6 +106,7 @@ mod statement_stack;
 mod table_rewrite;
 mod tablespace;
 mod temporary;
+mod temporary_column_types;
 mod temporary_conversions;
 mod temporary_dependencies;
 mod temporary_in_scripts;

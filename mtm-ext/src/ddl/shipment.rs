@@ -6,8 +6,8 @@ use super::permission_checks::{Right, locked};
 use super::temporary::{Temporary, temporary};
 use super::text_checks::check_text;
 use super::{
-    create_table_as, internal_triggers, mark_replicable, passwords, sets, temporary_conversions,
-    temporary_dependencies, temporary_schemas, temporary_trial, unlogged,
+    create_table_as, internal_triggers, mark_replicable, passwords, sets, temporary_column_types,
+    temporary_conversions, temporary_dependencies, temporary_schemas, temporary_trial, unlogged,
 };
 use crate::pg::parse::{c_text, elements, look_up, tag};
 use crate::pg::{catalog, compat, session};
@@ -53,6 +53,7 @@ pub(super) unsafe fn shipment(
         Temporary::Inseparable => refuse_mixture(),
         Temporary::Copied => refuse_copy(),
     };
+    let text = temporary_column_types::replaced(&text).unwrap_or(text);
     // SAFETY: a utility statement and its text.
     let mut text = unsafe { internal_triggers::with_aliases(stmt, &text) }.unwrap_or(text);
     // SAFETY: each arm reads the node as what its tag says.

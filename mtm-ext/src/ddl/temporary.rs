@@ -306,7 +306,7 @@ unsafe fn part_of(relation: *const pg_sys::RangeVar, name: *mut c_char) -> *mut 
 
 /// Whether the relation with this name, of which the last `inner` parts name something in it, is
 /// temporary.
-unsafe fn named(names: *mut pg_sys::List, inner: i32) -> bool {
+pub(super) unsafe fn named(names: *mut pg_sys::List, inner: i32) -> bool {
     // SAFETY: a list of String nodes.
     let keep = unsafe { (*names).length } - inner;
     if !(1..=3).contains(&keep) {

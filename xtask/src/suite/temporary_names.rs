@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 checks!("temporary_names":
     schemas_are_each_nodes_own,
+    types_of_temporary_columns,
 );
 
 fn schemas_are_each_nodes_own(a: &Arena) -> Result<()> {
@@ -56,4 +57,34 @@ fn schemas_are_each_nodes_own(a: &Arena) -> Result<()> {
     );
     ensure!([a.ask(1, &left)?, a.ask(2, &left)?] == ["0", "2"], "other schemas were dropped");
     a.run(3, "DROP ROLE tn_guest").map(drop)
+}
+
+fn types_of_temporary_columns(a: &Arena) -> Result<()> {
+    // Other nodes would find this one.
+    a.run(
+        1,
+        "CREATE TABLE tn_model(id bool PRIMARY KEY); CREATE TYPE \"tn Mood\" AS ENUM ('calm')",
+    )?;
+    let session = a.on(2)?;
+    session
+        .run("CREATE TEMP TABLE tn_model(id bigint, \"%type\" varchar(5)[], mood \"tn Mood\")")?;
+    session.run(
+        "SELECT 1; CREATE FUNCTION tn_typed(a tn_model.id%TYPE, b pg_temp.tn_model.\"%type\" % /* type */ type,
+             c public.tn_model.id%TYPE DEFAULT 5 % 2 = 1) RETURNS SETOF tn_model.mood%TYPE
+           LANGUAGE plpgsql AS 'BEGIN RETURN NEXT ''calm''; END';
+         CREATE FUNCTION tn_table(tn_model.id%TYPE) RETURNS TABLE(v tn_model.id%TYPE) LANGUAGE sql AS 'SELECT $1';
+         CREATE PROCEDURE tn_body(INOUT a tn_model.id%TYPE) LANGUAGE plpgsql AS 'DECLARE b tn_model.mood%TYPE; BEGIN END';
+         CREATE AGGREGATE tn_sum(tn_model.id%TYPE) (sfunc = int8pl, stype = tn_model.id%TYPE)",
+    )?;
+    a.expect("SELECT tn_typed(1, '{x}'), tn_table(2), tn_sum(3)", "calm,2,3")?;
+    for statement in [
+        "COMMENT ON FUNCTION tn_table(tn_model.id%TYPE) IS 'tn_model.id%TYPE'",
+        "REVOKE ALL ON FUNCTION tn_table(tn_model.id%TYPE) FROM PUBLIC",
+        "ALTER FUNCTION tn_table(tn_model.id%TYPE) STABLE",
+        "ALTER FUNCTION tn_table(tn_model.id%TYPE) RENAME TO tn_renamed",
+        "DROP ROUTINE tn_renamed(tn_model.id%TYPE), tn_body(tn_model.id%TYPE)",
+    ] {
+        session.run(statement).context(statement)?;
+    }
+    a.expect("SELECT count(*) FROM pg_proc WHERE proname IN ('tn_renamed', 'tn_body')", "0")
 }

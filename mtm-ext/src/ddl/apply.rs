@@ -128,7 +128,7 @@ fn retryable(work: impl FnOnce()) {
             let detail = detail.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>();
             report::error(
                 PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,
-                "could not serialize access due to concurrent schema changes on two nodes",
+                super::temporary_reads::CHANGED_MEANWHILE,
                 &detail.join(": "),
                 "Try again.",
             )

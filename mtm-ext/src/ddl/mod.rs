@@ -110,6 +110,7 @@ mod temporary_column_types;
 mod temporary_conversions;
 mod temporary_dependencies;
 mod temporary_in_scripts;
+pub(crate) mod temporary_reads;
 mod temporary_schemas;
 mod temporary_trial;
 mod text_checks;

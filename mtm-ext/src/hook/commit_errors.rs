@@ -2,6 +2,7 @@
 
 use super::commit_timeout::{self, Expired};
 use crate::counters::End;
+use crate::ddl::temporary_reads;
 use crate::pg::proc;
 use crate::pg::shmem::{self, RefusalCopy};
 use crate::rows::contested;
@@ -86,6 +87,9 @@ pub(super) fn raise_rolled_back(gid: Gid, cause: Option<Cause>) -> ! {
     }
     if let Some(winner) = cause.as_ref().and_then(winner) {
         shmem::counters().lost(winner);
+    }
+    if let Some(Cause::Refused(refusal)) = &cause {
+        temporary_reads::explain_refusal(refusal.message.as_str(), refusal.detail.as_str());
     }
     if cause.as_ref().is_none_or(Cause::may_end_otherwise) && !proc::interrupted() {
         statement_retry::instead_of_error(cause.as_ref().and_then(Cause::lasting_reason));

@@ -6,8 +6,8 @@
 use super::custom_settings::statements as settings;
 use super::{keyless_notice, replica_mode, unidentified};
 use crate::ddl;
-use crate::pg::next_hook;
 use crate::pg::parse::{look_up, tag, written_relations};
+use crate::pg::{next_hook, session};
 use core::ffi::c_int;
 use pgrx::pg_sys::{self, NodeTag};
 
@@ -34,6 +34,9 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
     // SAFETY: the server's arguments.
     unsafe {
         next_hook::start(PREVIOUS_START, desc, flags);
+        if session::is_capturing() {
+            ddl::temporary_reads::note(desc);
+        }
         let may_matter =
             !(*(*desc).plannedstmt).resultRelations.is_null() || settings::calls_set_config();
         if may_matter && flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY.cast_signed() == 0 {

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 checks!("temporary_names":
     schemas_are_each_nodes_own,
     types_of_temporary_columns,
+    functions_that_read_temporary_tables,
 );
 
 fn schemas_are_each_nodes_own(a: &Arena) -> Result<()> {
@@ -87,4 +88,29 @@ fn types_of_temporary_columns(a: &Arena) -> Result<()> {
         session.run(statement).context(statement)?;
     }
     a.expect("SELECT count(*) FROM pg_proc WHERE proname IN ('tn_renamed', 'tn_body')", "0")
+}
+
+/// Other nodes call them, too. Nobody is told to repeat what can never succeed.
+fn functions_that_read_temporary_tables(a: &Arena) -> Result<()> {
+    let session = a.on(1)?;
+    session.run(
+        "CREATE TEMP TABLE tn_limit AS SELECT 10 AS most;
+         CREATE FUNCTION tn_most() RETURNS int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT most FROM tn_limit); END';
+         CREATE FUNCTION tn_most_sql() RETURNS int STABLE LANGUAGE sql AS 'SELECT most FROM pg_temp.tn_limit';
+         CREATE DOMAIN tn_small AS int; CREATE TABLE tn_rows(id int PRIMARY KEY, v tn_small); INSERT INTO tn_rows VALUES (1, 1)",
+    )?;
+    session.run("ALTER TABLE tn_rows ADD CONSTRAINT tn_later CHECK (id < tn_most()) NOT VALID")?;
+    for statement in [
+        "ALTER TABLE tn_rows ADD most int DEFAULT tn_most()",
+        "BEGIN; ALTER TABLE tn_rows ADD most int DEFAULT tn_most_sql(); DROP TABLE tn_limit; COMMIT",
+        "ALTER TABLE tn_rows VALIDATE CONSTRAINT tn_later",
+        "ALTER DOMAIN tn_small ADD CHECK (VALUE < tn_most())",
+    ] {
+        fails(&session, statement, "0A000").context(statement)?;
+    }
+    // For these they do not.
+    session.run("ALTER TABLE tn_rows ADD CHECK (v < tn_most())")?;
+    session.run("ALTER TABLE tn_rows ADD most int; UPDATE tn_rows SET most = tn_most()")?;
+    a.expect("SELECT most FROM tn_rows", "10")?;
+    a.run(2, "DROP TABLE tn_rows").map(drop)
 }

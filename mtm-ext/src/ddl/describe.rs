@@ -70,8 +70,14 @@ pub(super) fn identity(object: Object) -> Option<Identity> {
     let Object { class, oid, column } = object;
     let address = pg_sys::ObjectAddress { classId: class, objectId: oid, objectSubId: column };
     // The server makes schemas for temporary objects when it needs them.
-    // SAFETY: a look-up of the schema's name.
-    if class == pg_sys::NamespaceRelationId && unsafe { pg_sys::isAnyTempNamespace(oid) } {
+    let is_temporary = |one: Object| {
+        // SAFETY: a look-up of the schema's name.
+        one.class == pg_sys::NamespaceRelationId && unsafe { pg_sys::isAnyTempNamespace(one.oid) }
+    };
+    if is_temporary(object)
+        || class == DEFAULT_PRIVILEGES
+            && temporary_dependencies::needed(class, oid).into_iter().any(is_temporary)
+    {
         return None;
     }
     // SAFETY: catalog look-ups inside a transaction; NULL for what is gone, otherwise copies.
@@ -85,6 +91,9 @@ pub(super) fn identity(object: Object) -> Option<Identity> {
     let is_private = !UNQUOTED.contains(&class.to_u32()) && is_private(&name);
     (!is_private && !is_internal_trigger(class, oid)).then_some(Identity { kind, name })
 }
+
+/// pg_default_acl.
+pub(super) const DEFAULT_PRIVILEGES: Oid = Oid::from_u32(826);
 
 /// Catalogs of objects that are called after a publication or a server, without quotes. None of them is temporary.
 const UNQUOTED: [u32; 3] = [6106, 6237, 1418];

@@ -46,9 +46,8 @@ impl Need {
 
 /// Of an object that is not locked. The server crashes if the schema of default privileges goes while it names them.
 fn identity(class: Oid, oid: Oid) -> Option<describe::Identity> {
-    const DEFAULT_PRIVILEGES: Oid = Oid::from_u32(826);
     let name = || describe::identity(Object { class, oid, column: 0 });
-    if class != DEFAULT_PRIVILEGES {
+    if class != describe::DEFAULT_PRIVILEGES {
         return name();
     }
     let lock = pg_sys::AccessShareLock.cast_signed();

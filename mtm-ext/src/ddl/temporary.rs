@@ -56,6 +56,14 @@ pub(crate) unsafe fn temporary(stmt: *mut pg_sys::Node, text: &CStr) -> Temporar
                     each => all(each.contains(&true)),
                 }
             }
+            NodeTag::T_AlterExtensionContentsStmt => {
+                let s = stmt.cast::<pg_sys::AlterExtensionContentsStmt>();
+                match (*s).objtype == ObjectType::OBJECT_SCHEMA && object((*s).objtype, (*s).object)
+                {
+                    true => Temporary::Inseparable,
+                    false => Temporary::Nothing,
+                }
+            }
             NodeTag::T_CreateStatsStmt => {
                 let stmt = stmt.cast::<pg_sys::CreateStatsStmt>();
                 let (names, relations) = ((*stmt).defnames, (*stmt).relations);

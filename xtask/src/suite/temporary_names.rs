@@ -50,6 +50,15 @@ fn schemas_are_each_nodes_own(a: &Arena) -> Result<()> {
         "ALTER DEFAULT PRIVILEGES IN SCHEMA tn_common, {own} GRANT SELECT ON TABLES TO tn_guest"
     );
     fails(&session, &both, "0A000")?;
+    fails(&session, &format!("ALTER EXTENSION plpgsql ADD SCHEMA {own}"), "0A000")?;
+    // Rights there keep no node from dropping their role.
+    for id in [1, 2] {
+        session.run(&format!(
+            "CREATE ROLE tn_gone; GRANT USAGE ON SCHEMA {own} TO tn_gone;
+             ALTER DEFAULT PRIVILEGES IN SCHEMA {own} GRANT SELECT ON TABLES TO tn_gone"
+        ))?;
+        a.run(id, "DROP OWNED BY tn_gone; DROP ROLE tn_gone")?;
+    }
 
     session.run(&format!("DROP SCHEMA {own} CASCADE"))?;
     session.run(&format!("DROP SCHEMA IF EXISTS {own}, tn_common, {toast} CASCADE"))?;

@@ -975,7 +975,7 @@ SELECT format('default acl of %s on %s%s for %s', k.role, k.objects, ' in schema
                    '; ' || k.alters || 'GRANT ' || g.grantable || t.whom || ' WITH GRANT OPTION') AS sets
        FROM (SELECT format(' ON %s TO %s', upper(k.objects COLLATE "C"), g.grantee),
                     format('%sREVOKE ALL ON %s FROM %s', k.alters, upper(k.objects COLLATE "C"), g.grantee)) AS t(whom, revokes)) AS m
- WHERE (g.grantable IS NOT NULL OR g.plain IS DISTINCT FROM g.usual) AND coalesce(n.nspname, '') !~ '^pg_temp'
+ WHERE (g.grantable IS NOT NULL OR g.plain IS DISTINCT FROM g.usual) AND coalesce(n.nspname, '') !~ '^pg_(toast_)?temp'
 
  UNION ALL
 SELECT 'comment on ' || i.type || ' ' || i.identity, i.type || ' ' || i.identity, NULL, c.description,
@@ -999,7 +999,7 @@ SELECT 'comment on ' || i.type || ' ' || i.identity, i.type || ' ' || i.identity
                               WHEN i.type = 'foreign-data wrapper' THEN 'FOREIGN DATA WRAPPER'
                               ELSE upper(i.type) END || ' ' || i.identity END) AS k(name)) AS w
  WHERE c.objoid >= 16384 AND c.classoid <> 'pg_extension'::regclass
-   AND c.objoid NOT IN (SELECT l.oid FROM locals AS l) AND (i.type <> 'schema' OR i.identity !~ '^pg_temp')
+   AND c.objoid NOT IN (SELECT l.oid FROM locals AS l) AND (i.type <> 'schema' OR i.identity !~ '^pg_(toast_)?temp')
    AND regexp_replace(i.identity, '"[^"]*"', '""', 'g') !~ '(^|[ (,])pg_temp(_[0-9]+)?[.]'
    AND NOT EXISTS (SELECT FROM parts AS x WHERE x.classid = c.classoid AND x.objid = c.objoid)
 

@@ -68,19 +68,18 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Reads {
     }
 }
 
-/// Whether a plan names anything but catalogs and the table of its INSERT. Only schema changes change catalogs, and their
-/// clients are told when all nodes show that.
+/// Whether a plan names anything but catalogs. Only schema changes change these, and their clients are told when all nodes
+/// show that.
 ///
 /// # Safety
 /// It is about to run.
 pub(crate) unsafe fn names_data(statement: &pg_sys::PlannedStmt) -> bool {
     // SAFETY: the caller's promise. This list has the OIDs of the range table, and constants such as that of a sequence.
     unsafe {
-        let named = cells(statement.relationOids).filter(|cell| {
+        cells(statement.relationOids).any(|cell| {
             cell.oid_value.to_u32() >= pg_sys::FirstNormalObjectId
                 || [catalog::PAGES, catalog::OBJECTS].contains(&cell.oid_value)
-        });
-        named.count() > usize::from(inserted_into(statement.planTree).is_some())
+        })
     }
 }
 

@@ -10,9 +10,10 @@
 
 use super::partial_snapshots::{self, Partial};
 use super::{statement_hooks, values_lists};
+use crate::guc;
 use crate::pg::callbacks::Postponed;
 use crate::pg::parse::{look_up, written_relations};
-use crate::pg::{callbacks, catalog, next_hook, rights, shmem, sqlrun};
+use crate::pg::{callbacks, catalog, next_hook, rights, shmem, sqlrun, timeouts};
 use crate::rows::lookups;
 use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int};
@@ -77,6 +78,10 @@ thread_local! {
     static KNOWN: Cell<(u64, pg_sys::TimestampTz)> = const { Cell::new((0, 0)) };
     /// The transaction whose one snapshot stays as it is.
     static SETTLED: Cell<u32> = const { Cell::new(0) };
+    /// The one that has prepared a function which [`reads_directly`]. PL/pgSQL does not prepare it again for later statements.
+    static DIRECT: Cell<u32> = const { Cell::new(0) };
+    /// How often one was prepared that [`may_read`].
+    static PREPARED: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Installs the hook. Only in `_PG_init` under `shared_preload_libraries`.
@@ -101,10 +106,14 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
         if is_first {
             (*(*desc).snapshot).snapXactCompletionCount = BEGINS;
         }
+        let prepared = PREPARED.get();
         next_hook::start(PREVIOUS, desc, flags);
         if is_first && (*(*desc).snapshot).snapXactCompletionCount == BEGINS {
             (*(*desc).snapshot).snapXactCompletionCount = USED;
             before_first_row(desc);
+        }
+        if (*(*desc).plannedstmt).parallelModeNeeded {
+            before_workers(desc, PREPARED.get() != prepared);
         }
     }
 }
@@ -131,6 +140,19 @@ unsafe extern "C-unwind" fn before_first_row(desc: *mut pg_sys::QueryDesc) {
     }
 }
 
+/// Functions cannot wait beside parallel workers. The plan does not name those of domains, which it has `prepared`.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn before_workers(desc: *mut pg_sys::QueryDesc, prepared: bool) {
+    // SAFETY: a query that has been started.
+    unsafe {
+        let is_partial =
+            (*desc).snapshot.as_ref().is_some_and(|one| one.snapXactCompletionCount == PARTIAL);
+        if is_partial && (prepared || names_functions((*desc).plannedstmt)) {
+            show_more((*desc).snapshot, &Reads::ALL);
+        }
+    }
+}
+
 /// Whether a function that the plan does not name may read tables. A user's then belongs to the check of a domain.
 fn may_read(function: pg_sys::Oid) -> bool {
     function.to_u32() >= pg_sys::FirstNormalObjectId
@@ -140,9 +162,10 @@ fn may_read(function: pg_sys::Oid) -> bool {
         || OF_LARGE_OBJECTS.contains(&function.to_u32())
 }
 
-/// Whether it may do so without a query, which would wait itself.
+/// Whether it may do so without a query, which would wait itself; or tells what the snapshot shows.
 fn reads_directly(function: pg_sys::Oid) -> bool {
-    may_read(function)
+    [pg_sys::F_PG_CURRENT_SNAPSHOT, pg_sys::F_TXID_CURRENT_SNAPSHOT].contains(&function.to_u32())
+        || may_read(function)
         && rights::author(function).is_some_and(|author| author.is_in_c)
         // SAFETY: a cache look-up of a function that exists.
         && unsafe { pg_sys::func_volatile(function) } as u8 != pg_sys::PROVOLATILE_IMMUTABLE
@@ -258,8 +281,12 @@ pub(crate) fn before_function(function: pg_sys::Oid) {
             (*snapshot).snapXactCompletionCount = USED;
             bring_up_to_date(snapshot, false, &Reads::NO_ROWS);
         }
-        if (*snapshot).snapXactCompletionCount == PARTIAL && reads_directly(function) {
-            show_more(snapshot, &Reads::ALL);
+        PREPARED.set(PREPARED.get() + u64::from(may_read(function)));
+        if !keeps && reads_directly(function) {
+            DIRECT.set(statement_hooks::transaction());
+            if (*snapshot).snapXactCompletionCount == PARTIAL {
+                show_more(snapshot, &Reads::ALL);
+            }
         }
     }
 }
@@ -506,19 +533,28 @@ unsafe fn renew(snapshot: pg_sys::Snapshot, contents: &Contents, overflowed: boo
     }
 }
 
-/// What a query waits for. `None` for who looks at the cluster or at catalogs, or only inserts.
+/// What a query waits for. `None` for who looks at the cluster or at catalogs.
 unsafe fn read_by(query: &pg_sys::QueryDesc) -> Option<Reads> {
-    let plan = query.plannedstmt;
-    // SAFETY: a query that is about to begin.
+    // SAFETY: a query that is about to begin; the tables that it changes are locked.
     unsafe {
-        let reads = match names_functions(plan) {
-            // Nobody waits in a parallel worker.
-            true if (*plan).parallelModeNeeded => return Some(Reads::ALL),
-            true => !statement_hooks::only_looks(plan),
-            false => lookups::names_data(&*plan),
-        };
-        (reads || shares_its_snapshot(query)).then(|| lookups::read_by(query))
+        let (plan, calls) = (&*query.plannedstmt, names_functions(query.plannedstmt));
+        let reads =
+            if calls { !statement_hooks::only_looks(plan) } else { lookups::names_data(plan) };
+        if !reads && !shares_its_snapshot(query) {
+            return None;
+        }
+        let locks = !plan.resultRelations.is_null() || !plan.rowMarks.is_null();
+        let needs_all = locks && has_short_lock_timeout()
+            || DIRECT.get() == statement_hooks::transaction()
+                && (calls || written_relations(plan).any(calls_functions));
+        Some(if needs_all { Reads::ALL } else { lookups::read_by(query) })
     }
+}
+
+/// Whether it could end a wait for the locks of an acknowledged transaction, which stay until a lost origin is left out.
+fn has_short_lock_timeout() -> bool {
+    let settled_us = 2_000 * u64::from(guc::HEARTBEAT_RECV_TIMEOUT.get().unsigned_abs());
+    timeouts::lock_us().is_some_and(|us| us < settled_us)
 }
 
 /// Whether a plan calls functions that are not built in.
@@ -533,8 +569,7 @@ unsafe fn names_functions(plan: *const pg_sys::PlannedStmt) -> bool {
 
 /// Whether other queries, which are not in its plan, may read with the snapshot of this one.
 unsafe fn shares_its_snapshot(desc: *const pg_sys::QueryDesc) -> bool {
-    // SAFETY: a query that is about to begin; the tables that it changes are locked, and its lists hold what
-    // they are said to.
+    // SAFETY: a query that is about to begin; its lists hold what they are said to.
     unsafe {
         let plan = &*(*desc).plannedstmt;
         // One of several that a rule has made.
@@ -544,9 +579,6 @@ unsafe fn shares_its_snapshot(desc: *const pg_sys::QueryDesc) -> bool {
                 .is_some_and(|portal| pg_sys::list_length(portal.stmts) > 1)
         {
             return true;
-        }
-        if !plan.resultRelations.is_null() {
-            return written_relations(plan).any(calls_functions);
         }
         // All queries of a STABLE function have one snapshot; these neither write nor lock.
         let (text, clients) = ((*desc).sourceText, pg_sys::debug_query_string);

@@ -122,10 +122,13 @@ fn functions_wait_for_what_they_read(a: &Arena) -> Result<()> {
          CREATE FUNCTION watch() RETURNS trigger LANGUAGE plpgsql STABLE
              AS 'BEGIN PERFORM FROM n WHERE id = NEW.id; RETURN NEW; END';
          CREATE TRIGGER watch AFTER INSERT ON watched FOR EACH ROW EXECUTE FUNCTION watch();
-         CREATE DOMAIN known AS int CHECK (stable(VALUE) >= 0)"
+         CREATE DOMAIN known AS int CHECK (stable(VALUE) >= 0); CREATE TABLE typed (id known);
+         CREATE FUNCTION export() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN pg_export_snapshot(); END'"
     );
     patiently(a, &tables, |cluster, writer, reader| {
+        reader.run("BEGIN; SELECT export()")?;
         while_promised(cluster, writer, "UPDATE n SET v = 1 WHERE id = 1", || {
+            waits(reader, "SELECT export()")?;
             for sql in [
                 "UPDATE n SET v = 5 WHERE id = #",
                 "INSERT INTO child VALUES (#)",
@@ -135,11 +138,20 @@ fn functions_wait_for_what_they_read(a: &Arena) -> Result<()> {
                 "CALL called(#)",
                 "DO 'BEGIN ASSERT stable(3) = stable(#); END'",
                 "VALUES (3::known), (#::known)",
+                "INSERT INTO typed SELECT * FROM json_populate_record(NULL::typed, json_build_object('id', #))",
                 "SELECT ('{#,' || id || '}')::known[] FROM n WHERE id = 3",
             ] {
                 waits_by_key(reader, sql, &["1"])?;
             }
-            waits(reader, "SELECT pg_export_snapshot() FROM n WHERE id = 3")?;
+            for sql in [
+                "SELECT export()",
+                "SELECT pg_current_snapshot(), stable(3)",
+                "SET LOCAL lock_timeout = 1; INSERT INTO n VALUES (1) ON CONFLICT DO NOTHING",
+                "SET LOCAL parallel_setup_cost = 0; SET LOCAL parallel_tuple_cost = 0;
+                 SET LOCAL min_parallel_table_scan_size = 0; SELECT id::known FROM child",
+            ] {
+                waits(reader, sql)?;
+            }
             reader.run(
                 "BEGIN; SET LOCAL enable_seqscan = off; DECLARE by_key CURSOR FOR SELECT stable(1);
                  DECLARE by_new_index CURSOR FOR SELECT read('SELECT count(*) FROM n WHERE v = 1')",

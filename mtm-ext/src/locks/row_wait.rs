@@ -28,7 +28,7 @@ mod versions;
 pub use hashes::hash_name;
 
 use crate::pg::callbacks::{Got, Policy, callbacks};
-use crate::pg::compat;
+use crate::pg::{compat, whole_errors};
 use core::cell::RefCell;
 use core::ffi::c_void;
 use mtm_node::lock_manager::{Purpose, Row, Strength};
@@ -214,7 +214,7 @@ unsafe extern "C-unwind" fn next_row(plan: *mut pg_sys::PlanState) -> *mut pg_sy
     unsafe {
         loop {
             let slot = advance(plan)(plan);
-            if !is_row(slot) || lock_rows(plan, slot) {
+            if !is_row(slot) || whole_errors::pass(|| lock_rows(plan, slot)) {
                 return slot;
             }
         }
@@ -321,11 +321,10 @@ pub(super) fn keep_row(plan: *mut pg_sys::PlanState) {
 
 /// Whether a row is to be handed over: `false` if another node has it and it is to be skipped, or if it comes again
 /// with those that were read ahead.
-#[pgrx::pg_guard]
-unsafe extern "C-unwind" fn lock_rows(
-    plan: *mut pg_sys::PlanState,
-    slot: *mut pg_sys::TupleTableSlot,
-) -> bool {
+///
+/// # Safety
+/// The plan has just given it. Within [`whole_errors::pass`].
+unsafe fn lock_rows(plan: *mut pg_sys::PlanState, slot: *mut pg_sys::TupleTableSlot) -> bool {
     let taker = with_watched(plan, |watched| {
         watched.changing = core::ptr::null_mut();
         let is_first = core::mem::take(&mut watched.is_new);
@@ -341,8 +340,7 @@ unsafe extern "C-unwind" fn lock_rows(
     }
     // SAFETY: a row of this plan, for whoever takes it.
     unsafe {
-        let next =
-            || Some(crate::ffi::pg_guard_ffi_boundary(|| next(plan))).filter(|row| is_row(*row));
+        let next = || Some(whole_errors::call(|| next(plan))).filter(|row| is_row(*row));
         let readers: preclaim::Readers<'_> = &|table, body| with_reader(plan, table, body);
         let source = (plan, taker, query.map(|query| &*query));
         if is_first && let Some(ahead) = ReadAhead::claim(source, slot, next, readers) {
@@ -416,7 +414,12 @@ unsafe fn lock_changed(
             lock_to_change(plan, info.ri_RelationDesc, place, strength, Policy::Optimistic);
         } else {
             let had = offer(plan, info.ri_RelationDesc, place, Strength::NoKeyUpdate);
-            let operation = if updates { XLTW_Oper::XLTW_Update } else { XLTW_Oper::XLTW_Delete };
+            let operation = match info.ri_TrigDesc.as_ref() {
+                Some(all) if updates && all.trig_update_before_row => XLTW_Oper::XLTW_Lock,
+                _ if updates => XLTW_Oper::XLTW_Update,
+                Some(all) if all.trig_delete_before_row => XLTW_Oper::XLTW_Lock,
+                _ => XLTW_Oper::XLTW_Delete,
+            };
             let claim = turns::Claim { how: (strength(), Purpose::Change), operation, had };
             lock_at(plan, info.ri_RelationDesc, place, |reader, row| claim.lock(reader, row));
         }

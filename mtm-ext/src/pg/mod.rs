@@ -50,4 +50,5 @@ pub mod waitset;
 pub mod wal;
 pub mod walscan;
 pub mod walwake;
+pub mod whole_errors;
 pub mod xact;

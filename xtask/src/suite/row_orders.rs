@@ -11,6 +11,7 @@ checks!("row_orders":
     equal_statements_take_turns,
     who_waits_long_has_the_rows_before,
     reading_ahead_changes_no_result,
+    errors_keep_their_fields,
     a_row_that_no_longer_matches_is_only_held,
 );
 
@@ -119,4 +120,25 @@ fn a_row_that_no_longer_matches_is_only_held(a: &Arena) -> Result<()> {
     two.run(&insert(1))?;
     fails(&two, &insert(2), "55P03")?;
     fails(&two, "SELECT FROM ro_passed WHERE id = 1 FOR SHARE NOWAIT", "55P03")
+}
+
+fn errors_keep_their_fields(a: &Arena) -> Result<()> {
+    table(a, "ro_fields")?;
+    a.run(
+        1,
+        "CREATE DOMAIN ro_small AS int CONSTRAINT is_small CHECK (VALUE < 3);
+         CREATE FUNCTION ro_fails(sql text, OUT name text, OUT context text) LANGUAGE plpgsql AS
+             'BEGIN EXECUTE sql;
+              EXCEPTION WHEN others THEN GET STACKED DIAGNOSTICS name = CONSTRAINT_NAME, context = PG_EXCEPTION_CONTEXT; END'",
+    )?;
+    let (one, holder, two) = (a.on(1)?, a.on(1)?, a.on(2)?);
+    two.run("BEGIN; SELECT FROM ro_fields WHERE id = 10 FOR UPDATE")?;
+    let name = one.one("SELECT name FROM ro_fails('UPDATE ro_fields SET v = id::ro_small')")?;
+    ensure!(name == "is_small", "constraint {name:?}");
+    holder.run("BEGIN; SELECT FROM ro_fields WHERE id = 1 FOR SHARE")?;
+    let context = one.one(
+        "SET lock_timeout = 20; SELECT context FROM ro_fails('DELETE FROM ro_fields WHERE id = 1')",
+    )?;
+    ensure!(context.starts_with("while deleting tuple"), "{context}");
+    Ok(())
 }

@@ -5,12 +5,33 @@
 
 use super::versions::{Reader, Turn};
 use crate::pg::callbacks::{Got, Policy, callbacks};
-use crate::pg::{proc, row_lockers};
+use crate::pg::{proc, row_lockers, whole_errors};
 use mtm_node::lock_manager::{Purpose, Row, Strength};
 use pgrx::pg_sys::{self, ItemPointerData, XLTW_Oper};
 
 /// Who was passed once keeps others out for so long the next time, in microseconds: short holders do not starve him.
 const FIRM_US: u64 = 100_000;
+
+/// The server's functions without the guard that turns their errors into panics.
+mod server {
+    use super::pg_sys;
+
+    unsafe extern "C-unwind" {
+        /// `storage/lmgr.h`.
+        pub(super) fn LockTuple(
+            table: pg_sys::Relation,
+            row: pg_sys::ItemPointer,
+            mode: pg_sys::LOCKMODE,
+        );
+        /// `storage/lmgr.h`.
+        pub(super) fn XactLockTableWait(
+            holder: pg_sys::TransactionId,
+            table: pg_sys::Relation,
+            row: pg_sys::ItemPointer,
+            operation: pg_sys::XLTW_Oper::Type,
+        );
+    }
+}
 
 /// What a statement is about to do with a row, for which it waits if it has to.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +47,7 @@ impl Claim {
     /// Locks the row at this place, which has this name.
     ///
     /// # Safety
-    /// The reader's query has read it.
+    /// The reader's query has read it. Within [`whole_errors::pass`].
     pub(super) unsafe fn lock(
         self,
         reader: &Reader,
@@ -92,16 +113,18 @@ impl Claim {
                     let keeps_it = (callbacks().sleep_for_row)(self.had, firm_us, &mut || {
                         // Who has the row in a weaker way may be waited for by those in the line.
                         if !is_queued && reader.own_use(place, Strength::KeyShare).is_none() {
-                            pg_sys::LockTuple(table, &raw mut place, mode);
+                            whole_errors::call(|| server::LockTuple(table, &raw mut place, mode));
                             is_queued = true;
                         }
                         while let Some(holder) = reader.holder(place, strength) {
-                            pg_sys::XactLockTableWait(
-                                holder,
-                                table,
-                                &raw mut place,
-                                self.operation,
-                            );
+                            whole_errors::call(|| {
+                                server::XactLockTableWait(
+                                    holder,
+                                    table,
+                                    &raw mut place,
+                                    self.operation,
+                                )
+                            });
                         }
                     });
                     if !keeps_it {

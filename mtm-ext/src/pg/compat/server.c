@@ -44,6 +44,7 @@
 #include "replication/decode.h"
 #include "replication/message.h"
 #include "replication/walsender_private.h"
+#include "storage/lmgr.h"
 #include "storage/lock.h"
 #include "storage/lwlock.h"
 #include "storage/pmsignal.h"

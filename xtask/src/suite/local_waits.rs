@@ -21,6 +21,7 @@ checks!("local_waits":
     a_row_that_is_deleted_after_a_wait_stays_locked,
     a_join_locks_its_rows_one_after_the_other,
     who_is_waited_for_takes_a_row_again,
+    a_generated_key_that_stays_needs_no_wait,
     who_goes_with_the_holder_passes_a_sleeper,
     a_row_is_locked_by_the_key_that_it_got_meanwhile,
 );
@@ -311,4 +312,16 @@ fn a_row_is_locked_by_the_key_that_it_got_meanwhile(a: &Arena) -> Result<()> {
         waiter.run("COMMIT")?;
     }
     Ok(())
+}
+
+fn a_generated_key_that_stays_needs_no_wait(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE lw_lower(id int PRIMARY KEY, name text, key text GENERATED ALWAYS AS (lower(name)) STORED UNIQUE);
+         INSERT INTO lw_lower VALUES (1, 'a')",
+    )?;
+    let holder = a.on(1)?;
+    holder.run("BEGIN; TABLE lw_lower FOR KEY SHARE")?;
+    a.run(1, "BEGIN; SET LOCAL lock_timeout = '5s'; UPDATE lw_lower SET name = 'A'; ROLLBACK")
+        .map(drop)
 }

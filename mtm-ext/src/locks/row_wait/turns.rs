@@ -37,7 +37,7 @@ mod server {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Claim {
     pub(super) how: (Strength, Purpose),
-    /// For the context of errors.
+    /// What the server would wait to do.
     pub(super) operation: XLTW_Oper::Type,
     /// How many rows were locked before it.
     pub(super) had: u32,
@@ -58,7 +58,9 @@ impl Claim {
         unsafe {
             let mut got = reader.lock((place, name), self.how, Policy::Wait);
             // Rows without a key have had their turn, and nobody could pass a key share.
+            // Whether an update changes a key is only known when the server has computed its row.
             if reader.table.is_keyless
+                || strength == Strength::Update && self.operation == XLTW_Oper::XLTW_Update
                 || strength == Strength::KeyShare
                 || !reader.may_be_replaced(place)
             {

@@ -62,6 +62,8 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     takes_values: hook::row_locks::takes_values,
     free_rows: hook::row_locks::release,
     sleep_for_row: hook::row_locks::sleep,
+    preclaim_rows: hook::row_locks::preclaim,
+    drop_preclaims: hook::row_locks::drop_preclaims,
     lower_row: hook::row_locks::lower,
     only_hold_rows: hook::row_locks::only_hold,
     rows_waited_for: hook::row_locks::are_waited_for,

@@ -20,6 +20,7 @@ mod held;
 mod line;
 mod message;
 mod optimistic;
+mod preclaims;
 mod proxies;
 mod request;
 mod search_budget;
@@ -37,6 +38,7 @@ use batches::Loans;
 use held::{Held, Pool};
 use mtm_core::{Instant, MAX_NODES, NodeId, NodeSet};
 use optimistic::{Stripes, closed_by};
+use preclaims::Preclaims;
 use proxies::Part;
 use sleepers::Sleep;
 
@@ -169,6 +171,7 @@ pub struct Place {
     has_lost_locks: bool,
     wanted: Option<Wanted>,
     sleep: Option<Sleep>,
+    preclaims: Option<Preclaims>,
     tables: Part,
     loans: Loans,
 }
@@ -181,6 +184,7 @@ impl Place {
         has_lost_locks: false,
         wanted: None,
         sleep: None,
+        preclaims: None,
         tables: Part::NONE,
         loans: Loans::NONE,
     };
@@ -401,6 +405,7 @@ impl LockManager<'_> {
     ) -> Wish {
         self.shared.active.insert(at);
         self.places[at].wanted = None;
+        self.redeem(at, row, now);
         if self.has(at, row, purpose) >= Some(strength) {
             return Wish::Has;
         }
@@ -494,6 +499,7 @@ impl LockManager<'_> {
         let place = &mut self.places[at];
         (place.wanted, place.sleep) = (None, None);
         place.is_optimistic &= keeps > 0;
+        place.preclaims.take_if(|_| keeps == 0);
         if self.shared.n_waiting > 0 {
             self.answer_waiting(answer);
         }
@@ -502,7 +508,7 @@ impl LockManager<'_> {
     /// The process at `at` has not changed the rows that it has locked since it `had` so many. It waits for nothing.
     /// `answer` sends what others have waited for.
     pub fn only_hold(&mut self, at: usize, had: u32, answer: impl FnMut(NodeId, LockMessage)) {
-        self.lower(at, had, None, Purpose::Hold);
+        self.change_since(at, had, |lock| lock.lower(Purpose::Hold));
         self.release(at, u32::MAX, answer);
     }
 
@@ -514,7 +520,11 @@ impl LockManager<'_> {
         (row, purpose): (Row, Purpose),
         answer: impl FnMut(NodeId, LockMessage),
     ) {
-        self.lower(at, had, Some(row), purpose);
+        self.change_since(at, had, |lock| {
+            if lock.row == row {
+                lock.lower(purpose);
+            }
+        });
         self.release(at, u32::MAX, answer);
     }
 
@@ -588,6 +598,7 @@ impl LockManager<'_> {
         };
         self.shared.table(row.table).stripes.close(ticket.node, closed);
         self.shared.active.iter().for_each(|at| self.places[at].loans.asked(&request));
+        self.pass_preclaims(&request, now);
         self.pass_sleepers(&request, now);
         let passed = self.let_pass(&request);
         if self.is_taken(&request) {

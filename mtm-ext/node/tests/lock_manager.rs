@@ -64,6 +64,8 @@ struct World {
     singles: u64,
     /// How many of a hundred others have many rows.
     larges: u64,
+    /// How many of a hundred rows are preclaimed, and wanted again after a pause.
+    preclaims: u64,
     /// Whether rows are ranges of a few keys.
     spans: bool,
     loans: u32,
@@ -108,6 +110,7 @@ impl World {
             refers: 0,
             singles: 0,
             larges: 0,
+            preclaims: 0,
             spans: false,
             loans: 0,
             conflicts: 0,
@@ -243,6 +246,12 @@ impl World {
         let (row, strength) = *self.nodes[node].clients[at].wants.last().unwrap();
         let client = &self.nodes[node].clients[at];
         let (had, sleeps, yields) = (client.had, client.waits_here().is_some(), !client.is_single);
+        if yields && !sleeps && self.preclaims > 0 && self.rng.below(100) < self.preclaims {
+            let (now, pause) = (self.now, self.rng.below(SUSPECT_US));
+            self.manager(node).preclaim(at, had, Instant(now));
+            self.nodes[node].clients[at].doing = Doing::Works(now + pause);
+            return;
+        }
         if !self.holders(node, at, row, strength).is_empty() {
             if yields && !sleeps {
                 let now = Instant(self.now);
@@ -989,4 +998,27 @@ fn a_sleeper_is_passed_by_who_goes_with_his_holder() {
         assert_eq!(world.updates(1, 1, 2), None, "he has lost an earlier row");
         assert_eq!(world.manager(0).wake(1), !passes, "{case:?}");
     }
+}
+
+#[test]
+fn no_row_is_used_whose_preclaim_has_lapsed() {
+    for seed in 0..100 {
+        let mut world = World::new(seed, 2 + seed as usize % 3, 30, seed % 2 == 1);
+        world.preclaims = 20;
+        world.run();
+    }
+}
+
+#[test]
+fn preclaims_lapse_when_their_statement_stands_still() {
+    let mut world = World::new(1, 2, 1, false);
+    assert!((1..=3).all(|key| world.updates(0, 0, key).is_some()));
+    world.manager(0).preclaim(0, 1, Instant(1));
+    world.now += ASK_AGAIN_US;
+    assert_eq!(world.updates(0, 0, 2), Some(Wish::Has));
+    assert_eq!(world.updates(1, 0, 3), None, "it has just come to another row");
+    world.now += ASK_AGAIN_US;
+    assert!(world.updates(1, 0, 3).is_some());
+    assert!([1, 2].into_iter().all(|key| world.updates(1, 1, key).is_none()), "it uses these");
+    assert_eq!(world.updates(0, 0, 3), None, "it has not asked again");
 }

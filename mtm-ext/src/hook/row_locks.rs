@@ -18,6 +18,8 @@ use pgrx::PgSqlErrorCode;
 thread_local! {
     /// Whether this session's transaction has locked rows, or waits for one.
     static LOCKS: Cell<bool> = const { Cell::new(false) };
+    /// Whether it may have preclaims.
+    static PRECLAIMS: Cell<bool> = const { Cell::new(false) };
     /// How many rows it had locked when each of its subtransactions began.
     static BEFORE: RefCell<Vec<u32>> = const { RefCell::new(Vec::new()) };
 }
@@ -152,6 +154,9 @@ impl Wait {
                     !busy.is_empty()
                 }
             };
+            if is_taken {
+                drop_preclaims();
+            }
             let now = proc::now();
             // It is for waits for somebody's lock, not for answers.
             let limit = timeouts::lock_us().filter(|_| is_taken).map(|us| self.begun.plus_us(us));
@@ -252,6 +257,22 @@ pub fn release(keeps: u32) {
 /// The rows that this session has locked since it had so many stay as they are: nobody waits who only checks them.
 pub fn only_hold(had: u32) {
     answering(|locks, me, answer| locks.only_hold(me, had, answer));
+}
+
+/// See [`LockManager::preclaim`].
+pub fn preclaim(had: u32) {
+    // Near its limit a statement may take its rows without a word, so these stay locked.
+    if LOCKS.get() && takes_values() {
+        PRECLAIMS.set(true);
+        shmem::row_locks(|locks| locks.preclaim(proc::my_procno() as usize, had, proc::now()));
+    }
+}
+
+/// See [`LockManager::drop_preclaims`].
+pub fn drop_preclaims() {
+    if PRECLAIMS.replace(false) {
+        answering(|locks, me, answer| locks.drop_preclaims(me, answer));
+    }
 }
 
 /// See [`LockManager::lower_row`].

@@ -63,6 +63,10 @@ pub struct Callbacks {
     pub free_rows: fn(u32),
     /// It keeps these, and has not changed them.
     pub only_hold_rows: fn(u32),
+    /// Its statement is yet to come to these, and locks each once more then.
+    pub preclaim_rows: fn(u32),
+    /// It comes to no more of them.
+    pub drop_preclaims: fn(),
     /// It needs one of these for this purpose only.
     pub lower_row: fn(u32, Row, Purpose),
     /// It does not use these during a wait, in which other nodes may get them after so many microseconds. Whether it still

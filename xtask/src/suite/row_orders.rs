@@ -12,6 +12,7 @@ checks!("row_orders":
     who_waits_long_has_the_rows_before,
     reading_ahead_changes_no_result,
     errors_keep_their_fields,
+    who_waits_midway_leaves_later_rows_free,
     a_row_that_no_longer_matches_is_only_held,
 );
 
@@ -90,6 +91,12 @@ fn reading_ahead_changes_no_result(a: &Arena) -> Result<()> {
         ensure!(flat(&one.run(&sql)?) == expected.join(";"), "{sql}");
         one.run("ROLLBACK")?;
     }
+    let passed_on = one.run(
+        "BEGIN; SET LOCAL ro.last = 0; UPDATE ro_ahead SET v = current_setting('ro.last') WHERE id < 3
+         RETURNING v, set_config('ro.last', id::text, true)",
+    )?;
+    ensure!(flat(&passed_on) == "0,1;1,2", "{}", flat(&passed_on));
+    one.run("ROLLBACK")?;
     fails(&one, "UPDATE ro_ahead SET v = 1 / (id - 3)", "22012")?;
     // These take one row.
     let all = "FROM ro_ahead WHERE id < 9 FOR UPDATE";
@@ -140,5 +147,26 @@ fn errors_keep_their_fields(a: &Arena) -> Result<()> {
         "SET lock_timeout = 20; SELECT context FROM ro_fails('DELETE FROM ro_fields WHERE id = 1')",
     )?;
     ensure!(context.starts_with("while deleting tuple"), "{context}");
+    Ok(())
+}
+
+/// For a stronger lock or a new value of its first row, which a session of either node has.
+fn who_waits_midway_leaves_later_rows_free(a: &Arena) -> Result<()> {
+    table(a, "ro_midway")?;
+    let (waiter, other) = (a.on(1)?, a.on(3)?);
+    let later =
+        "BEGIN; SET LOCAL lock_timeout = '5s'; DELETE FROM ro_midway WHERE id = 2; ROLLBACK";
+    for held in
+        ["SELECT FROM ro_midway WHERE id = 1 FOR KEY SHARE", "INSERT INTO ro_midway VALUES (-1)"]
+    {
+        for holder in [a.on(1)?, a.on(2)?] {
+            holder.run(&format!("BEGIN; {held}"))?;
+            other.run(later)?;
+            while_waits(a, 1, &waiter, "BEGIN; UPDATE ro_midway SET id = -id; ROLLBACK", || {
+                let passed = other.run(later);
+                holder.run("ROLLBACK").and(passed).map(drop).context(held)
+            })??;
+        }
+    }
     Ok(())
 }

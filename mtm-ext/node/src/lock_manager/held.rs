@@ -24,6 +24,8 @@ pub struct Lock {
     pub(super) row: Row,
     pub(super) strength: Strength,
     pub(super) purpose: Purpose,
+    /// See [`super::preclaims`].
+    pub(super) is_preclaim: bool,
     /// The process that has it.
     pub(super) place: u32,
     /// The one that it took before; of a free lock, the next free one.
@@ -40,11 +42,20 @@ impl Lock {
         row: Row::new(0, 0),
         strength: Strength::KeyShare,
         purpose: Purpose::Check,
+        is_preclaim: false,
         place: 0,
         older: END,
         alike: END,
         next: END,
     };
+
+    /// From now on it is for this purpose at most. For a check that leaves nothing: it spares no request, either.
+    pub(super) fn lower(&mut self, purpose: Purpose) {
+        self.purpose = self.purpose.min(purpose);
+        if purpose == Purpose::Check {
+            self.strength = Strength::KeyShare;
+        }
+    }
 
     /// Whether a request for its row waits for it.
     pub(super) fn keeps_waiting(&self, request: &Request) -> bool {
@@ -183,23 +194,45 @@ impl LockManager<'_> {
         let older = core::mem::replace(&mut held.newest, number);
         let alike = core::mem::replace(&mut held.newest_in[place_of(row.table)], number);
         let next = core::mem::replace(&mut pool.buckets[bucket(row)], number);
-        self.locks[number as usize] =
-            Lock { row, strength, purpose, place: at as u32, older, alike, next };
+        self.locks[number as usize] = Lock {
+            row,
+            strength,
+            purpose,
+            is_preclaim: false,
+            place: at as u32,
+            older,
+            alike,
+            next,
+        };
         pool.shared += u32::from(held.count as usize >= RESERVED);
         held.count += 1;
         held.counts[place_of(row.table)] += 1;
         held.tables[strength as usize] |= bit(row.table);
     }
 
-    /// Its locks beyond the first `keeps`, or those of them on one `row`, are for this purpose at most.
-    pub(super) fn lower(&mut self, at: usize, keeps: u32, row: Option<Row>, purpose: Purpose) {
+    /// Changes its locks beyond the first `keeps`.
+    pub(super) fn change_since(
+        &mut self,
+        at: usize,
+        keeps: u32,
+        mut change: impl FnMut(&mut Lock),
+    ) {
         let Held { count, mut newest, .. } = self.places[at].held;
         for _ in keeps..count {
             let lock = &mut self.locks[newest as usize];
-            if row.is_none_or(|row| row == lock.row) {
-                lock.purpose = lock.purpose.min(purpose);
-            }
+            change(lock);
             newest = lock.older;
+        }
+    }
+
+    /// Changes the [`Self::locks_on`] a row.
+    pub(super) fn change_on(&mut self, row: Row, mut change: impl FnMut(&mut Lock)) {
+        let mut next = self.shared.pool.buckets[bucket(row)];
+        while let Some(lock) = self.locks.get_mut(next as usize) {
+            if lock.row.meets(row) {
+                change(lock);
+            }
+            next = lock.next;
         }
     }
 

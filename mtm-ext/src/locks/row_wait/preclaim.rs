@@ -5,6 +5,7 @@
 use super::versions::Reader;
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::{proc, timeouts};
+use crate::transaction::statement_hooks;
 use mtm_node::lock_manager::{Purpose, Row, Strength};
 use pgrx::pg_sys::{self, ItemPointerData};
 
@@ -45,6 +46,10 @@ pub(super) unsafe fn lock_all(rows: &[Coming], had: u32, readers: Readers<'_>) {
     let (&[mut awaited, _, ..], Some(&first)) = (&order[..], order.iter().min()) else { return };
     let step_back = || (callbacks().free_rows)(had);
     for _ in 0..ROUNDS {
+        // The statement is going to fail, and waits for no row behind that one.
+        if statement_hooks::keeps_its_snapshot() && (0..rows.len()).any(|at| name(at).is_none()) {
+            return;
+        }
         if lock(awaited, briefly(UNBURDENED_US)).is_err() {
             step_back();
             // It may take long. That is for the row at which one server would wait, with those that it would have.
@@ -63,7 +68,7 @@ pub(super) unsafe fn lock_all(rows: &[Coming], had: u32, readers: Readers<'_>) {
             }
             lock(**at, policy).is_err()
         });
-        let Some(busy) = busy else { return };
+        let Some(busy) = busy else { return (callbacks().preclaim_rows)(had) };
         step_back();
         awaited = *busy;
     }

@@ -28,16 +28,22 @@ pub(super) struct ReadAhead {
 ///
 /// # Safety
 /// It has just given its first row.
-unsafe fn is_possible(plan: &pg_sys::PlanState, first: *mut TupleTableSlot) -> bool {
+unsafe fn is_possible(plan: &pg_sys::PlanState, taker: Taker, first: *mut TupleTableSlot) -> bool {
     // SAFETY: the caller's promise. Subplans that are not used are null.
     unsafe {
         let statement = &*(*plan.state).es_plannedstmt;
         // It may run any of them, but for the one within WITH that takes its rows.
         let subplans = plan_tree::plans(statement.subplans)
             .filter(|one| one.as_ref().is_some_and(|one| one.lefttree != plan.plan));
+        // Triggers and RETURNING run between its rows, and may change settings that stable functions read.
+        let may_differ = match taker.runs_functions() {
+            true => pg_sys::contain_mutable_functions,
+            false => pg_sys::contain_volatile_functions,
+        };
         // The server's expressions expect the same kind of slot each time.
         (*first).tts_ops == &raw const pg_sys::TTSOpsVirtual
-            && !plan_tree::nodes(subplans.chain([plan.plan])).any(|node| has_effects(node))
+            && !plan_tree::nodes(subplans.chain([plan.plan]))
+                .any(|node| has_effects(node, may_differ))
             && cells(statement.rowMarks).all(|cell| {
                 let mark = &*cell.ptr_value.cast::<pg_sys::PlanRowMark>();
                 mark.waitPolicy == pg_sys::LockWaitPolicy::LockWaitBlock
@@ -45,11 +51,14 @@ unsafe fn is_possible(plan: &pg_sys::PlanState, first: *mut TupleTableSlot) -> b
     }
 }
 
-/// Whether a node may do more than read with the query's snapshot.
+/// Whether a node may do more than read with the query's snapshot, or has expressions whose values `may_differ` later.
 ///
 /// # Safety
 /// It is part of a plan.
-unsafe fn has_effects(plan: *mut pg_sys::Plan) -> bool {
+unsafe fn has_effects(
+    plan: *mut pg_sys::Plan,
+    may_differ: unsafe fn(*mut pg_sys::Node) -> bool,
+) -> bool {
     // SAFETY: the caller's promise; the tag says what it is. Conditions of indexes, hashes and merges are never volatile.
     unsafe {
         let own: *mut pg_sys::Node = match (*plan).type_ {
@@ -68,7 +77,7 @@ unsafe fn has_effects(plan: *mut pg_sys::Plan) -> bool {
         };
         [own, (*plan).qual.cast(), (*plan).targetlist.cast()]
             .into_iter()
-            .any(|expressions| pg_sys::contain_volatile_functions(expressions))
+            .any(|expressions| may_differ(expressions))
     }
 }
 
@@ -94,7 +103,7 @@ impl ReadAhead {
                 || query.is_some_and(statement_hooks::runs_to_its_end);
             if !takes_all
                 || !taker.coming(first).first().is_some_and(may_meet)
-                || !is_possible(&*plan, first)
+                || !is_possible(&*plan, taker, first)
             {
                 return None;
             }
@@ -127,7 +136,10 @@ impl ReadAhead {
     /// # Safety
     /// The query still runs.
     pub(super) unsafe fn pop(&mut self) -> *mut TupleTableSlot {
-        let Some(row) = self.rows.pop_front() else { return core::ptr::null_mut() };
+        let Some(row) = self.rows.pop_front() else {
+            (callbacks().drop_preclaims)();
+            return core::ptr::null_mut();
+        };
         // SAFETY: the caller's promise; the copy outlives its use in the slot.
         unsafe { pg_sys::ExecForceStoreMinimalTuple(row, self.slot, false) };
         self.slot

@@ -18,6 +18,27 @@ pub(super) enum Taker {
 }
 
 impl Taker {
+    /// Whether it fires triggers or calls volatile functions between two rows.
+    ///
+    /// # Safety
+    /// Its query runs.
+    pub(super) unsafe fn runs_functions(self) -> bool {
+        let Self::Changes(state) = self else { return false };
+        // SAFETY: the caller's promise; it has so many open tables.
+        unsafe {
+            let (plan, deletes) = (
+                &*(*state).ps.plan.cast::<pg_sys::ModifyTable>(),
+                (*state).operation == CmdType::CMD_DELETE,
+            );
+            let tables =
+                core::slice::from_raw_parts((*state).resultRelInfo, (*state).mt_nrels as usize);
+            let mut triggers = tables.iter().filter_map(|table| table.ri_TrigDesc.as_ref());
+            triggers.any(|all| {
+                if deletes { all.trig_delete_before_row } else { all.trig_update_before_row }
+            }) || pg_sys::contain_volatile_functions(plan.returningLists.cast())
+        }
+    }
+
     /// The rows of replicated tables that it is going to lock for one of the plan.
     ///
     /// # Safety

@@ -1,0 +1,68 @@
+//! A preclaim is a lock on a row to which its statement has not come yet (specs/adr/0318).
+//!
+//! On one server that row would be free, so nobody must wait for it in a circle. All of a transaction's lapse when it stands
+//! still, and it asks again for each row.
+
+use super::{Lock, LockManager, LockMessage, Purpose, Request, Row};
+use mtm_core::{Instant, NodeId};
+
+/// Who has come to no further one for so long stands still, in microseconds.
+const STANDS_STILL_US: u64 = 100_000;
+
+/// Those of one process.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Preclaims {
+    /// How many locks it had before the first.
+    had: u32,
+    lapse_at: Instant,
+}
+
+impl LockManager<'_> {
+    /// The process at `at` uses none of the locks that it has got since it `had` so many, until it wants that one again.
+    pub fn preclaim(&mut self, at: usize, had: u32, now: Instant) {
+        self.change_since(at, had, |lock| lock.is_preclaim = true);
+        // A trigger's statement may have some beside those of its caller.
+        let had = self.places[at].preclaims.map_or(had, |outer| outer.had.min(had));
+        self.places[at].preclaims = Some(Preclaims { had, lapse_at: now.plus_us(STANDS_STILL_US) });
+    }
+
+    /// It has no more use for those that are left, or has to wait. `answer` sends what others have waited for.
+    pub fn drop_preclaims(&mut self, at: usize, answer: impl FnMut(NodeId, LockMessage)) {
+        if self.lapse(at) && self.shared.n_waiting > 0 {
+            self.answer_waiting(answer);
+        }
+    }
+
+    /// It has come to this row.
+    pub(super) fn redeem(&mut self, at: usize, row: Row, now: Instant) {
+        let Some(mut preclaims) = self.places[at].preclaims else { return };
+        self.change_on(row, |lock| {
+            if lock.place as usize == at && core::mem::take(&mut lock.is_preclaim) {
+                preclaims.lapse_at = now.plus_us(STANDS_STILL_US);
+            }
+        });
+        self.places[at].preclaims = Some(preclaims);
+    }
+
+    /// Ends those of processes that stand still in the way of this request.
+    pub(super) fn pass_preclaims(&mut self, request: &Request, now: Instant) {
+        let stands_still =
+            |at: &usize| self.places[*at].preclaims.is_some_and(|all| all.lapse_at <= now);
+        let owners =
+            self.holders(request).filter(|lock| lock.is_preclaim).map(|lock| lock.place as usize);
+        for at in owners.filter(stands_still).collect::<Vec<_>>() {
+            self.lapse(at);
+        }
+    }
+
+    /// Whether it may have had some.
+    fn lapse(&mut self, at: usize) -> bool {
+        let Some(Preclaims { had, .. }) = self.places[at].preclaims.take() else { return false };
+        self.change_since(at, had, |lock: &mut Lock| {
+            if core::mem::take(&mut lock.is_preclaim) {
+                lock.lower(Purpose::Check);
+            }
+        });
+        true
+    }
+}

@@ -20,8 +20,8 @@ checks!("row_orders":
 fn equal_statements_take_turns(a: &Arena) -> Result<()> {
     a.run(
         1,
-        "CREATE TABLE ro_keyed(id int PRIMARY KEY, v int); CREATE TABLE ro_keyless(id int, v int);
-         CREATE TABLE ro_parted(LIKE ro_keyed INCLUDING ALL) PARTITION BY LIST (id);
+        "CREATE TABLE ro_keyed(id int PRIMARY KEY, v int, u int UNIQUE); CREATE TABLE ro_keyless(LIKE ro_keyed);
+         CREATE TABLE ro_parted(LIKE ro_keyed, PRIMARY KEY (id)) PARTITION BY LIST (id);
          CREATE TABLE ro_part PARTITION OF ro_parted DEFAULT; CREATE TABLE ro_empty PARTITION OF ro_parted FOR VALUES IN (0)",
     )?;
     let (one, two, holder) = (a.on(1)?, a.on(2)?, a.on(3)?);
@@ -35,7 +35,8 @@ fn equal_statements_take_turns(a: &Arena) -> Result<()> {
             format!(
                 "WITH gone AS (DELETE FROM {table} RETURNING id) INSERT INTO {table} SELECT -id FROM gone"
             ),
-            format!("UPDATE {table} SET v = 1 WHERE v = 0"),
+            format!("SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off;
+                 UPDATE {table} SET v = 1 WHERE u IS NULL AND v = 0"),
             format!("DELETE FROM {table} USING generate_series(0, 0) g WHERE v = g"),
         ] {
             let whole = format!("BEGIN; {sql}; ROLLBACK");
@@ -75,6 +76,7 @@ fn reading_ahead_changes_no_result(a: &Arena) -> Result<()> {
          INSERT INTO ro_ahead SELECT generate_series(1, 301)",
     )?;
     let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run("SET enable_indexscan = off")?;
     two.run("BEGIN; SELECT FROM ro_ahead WHERE id = 301 FOR UPDATE")?;
     for (rows, value, is_right) in [
         (1, "id", "v = id::text"),

@@ -3,6 +3,8 @@
 use super::preclaim::{self, Coming, Readers};
 use super::taker::Taker;
 use crate::pg::callbacks::callbacks;
+use crate::pg::index_state::IndexState;
+use crate::pg::parse::tag;
 use crate::pg::plan_tree;
 use crate::rows::lookups;
 use crate::transaction::statement_hooks::{self, cells};
@@ -48,6 +50,32 @@ unsafe fn is_possible(plan: &pg_sys::PlanState, taker: Taker, first: *mut TupleT
                 let mark = &*cell.ptr_value.cast::<pg_sys::PlanRowMark>();
                 mark.waitPolicy == pg_sys::LockWaitPolicy::LockWaitBlock
             })
+    }
+}
+
+/// Whether a node gives rows in an order that depends on where they lie. That of a unique index is the same on all nodes, and
+/// most likely the one in which other transactions take them one by one.
+///
+/// # Safety
+/// It is part of a plan that runs.
+unsafe fn goes_by_places(plan: *mut pg_sys::Plan) -> bool {
+    // SAFETY: the caller's promise; the tag says what it is.
+    unsafe {
+        let (index, conditions) = match (*plan).type_ {
+            NodeTag::T_SeqScan | NodeTag::T_BitmapHeapScan | NodeTag::T_CteScan => return true,
+            NodeTag::T_IndexScan => {
+                let scan = &*plan.cast::<pg_sys::IndexScan>();
+                (scan.indexid, scan.indexqual)
+            }
+            NodeTag::T_IndexOnlyScan => {
+                let scan = &*plan.cast::<pg_sys::IndexOnlyScan>();
+                (scan.indexid, scan.indexqual)
+            }
+            _ => return false,
+        };
+        // Nulls are not unique.
+        cells(conditions).any(|cell| tag(cell.ptr_value) == NodeTag::T_NullTest)
+            || IndexState::of(index).is_some_and(|index| !index.is_unique)
     }
 }
 
@@ -102,6 +130,8 @@ impl ReadAhead {
             let takes_all = matches!(taker, Taker::Changes(_))
                 || query.is_some_and(statement_hooks::runs_to_its_end);
             if !takes_all
+                || !plan_tree::nodes(core::iter::once((*plan).plan))
+                    .any(|node| goes_by_places(node))
                 || !taker.coming(first).first().is_some_and(may_meet)
                 || !is_possible(&*plan, taker, first)
             {

@@ -36,7 +36,7 @@ fn requests(c: &mut Criterion) {
                 manager.want(at, Row::new(1, 1_000 + at as u64), HOW, NodeSet::EMPTY, NOW);
             }
             group.bench_function(format!("answer_with_{places}_places"), |b| {
-                b.iter(|| manager.asked(request, NOW, |answer| _ = black_box(answer)));
+                b.iter(|| manager.asked(request, NOW, |_, answer| _ = black_box(answer)));
             });
         });
     }
@@ -47,7 +47,7 @@ fn requests(c: &mut Criterion) {
         }
         let request = Request { is_batch: true, ..request };
         group.bench_function("lend_beside_a_large_transaction", |b| {
-            b.iter(|| manager.asked(request, NOW, |answer| _ = black_box(answer)));
+            b.iter(|| manager.asked(request, NOW, |_, answer| _ = black_box(answer)));
         });
     });
     group.finish();

@@ -581,13 +581,13 @@ impl LockManager<'_> {
         at
     }
 
-    /// Another node asks for a row. `send` is for that node. Returns the processes that it passes: they have a new
-    /// [`Self::request`], and are to be woken to ask for it.
+    /// Another node asks for a row. Returns the processes that it passes: they have a new [`Self::request`],
+    /// and are to be woken to ask for it.
     pub fn asked(
         &mut self,
         request: Request,
         now: Instant,
-        mut send: impl FnMut(LockMessage),
+        mut send: impl FnMut(NodeId, LockMessage),
     ) -> Vec<usize> {
         let (ticket, row) = (request.ticket, request.row);
         self.shared.clock = self.shared.clock.max(ticket.clock);
@@ -598,15 +598,14 @@ impl LockManager<'_> {
         };
         self.shared.table(row.table).stripes.close(ticket.node, closed);
         self.shared.active.iter().for_each(|at| self.places[at].loans.asked(&request));
-        self.pass_preclaims(&request, now);
-        self.pass_sleepers(&request, now);
+        let frees = self.pass_preclaims(&request, now) | self.pass_sleepers(&request, now);
         let passed = self.let_pass(&request);
         if self.is_taken(&request) {
             let held = self.held(&request);
             self.remember(Waiting { request, at: now, held });
-            send(LockMessage::Busy(ticket, held));
+            send(ticket.node, LockMessage::Busy(ticket, held));
         } else {
-            send(self.grant(&request, now));
+            send(ticket.node, self.grant(&request, now));
         }
         for at in self.shared.active.iter() {
             let Some(wanted) = &mut self.places[at].wanted else { continue };
@@ -619,8 +618,12 @@ impl LockManager<'_> {
             }
             // It was not asked, since it had given the table away. Now it goes first.
             if request.comes_before(&mine) && wanted.missing.insert(ticket.node) {
-                send(LockMessage::Ask(mine));
+                send(ticket.node, LockMessage::Ask(mine));
             }
+        }
+        // Others may have stood behind the same ones, who would now wait for them in turn.
+        if frees || !passed.is_empty() {
+            self.answer_waiting(send);
         }
         passed
     }

@@ -66,6 +66,8 @@ struct World {
     larges: u64,
     /// How many of a hundred rows are preclaimed, and wanted again after a pause.
     preclaims: u64,
+    /// Each transaction has one row and no message is late, so nobody needs to ask twice.
+    is_calm: bool,
     /// Whether rows are ranges of a few keys.
     spans: bool,
     loans: u32,
@@ -111,6 +113,7 @@ impl World {
             singles: 0,
             larges: 0,
             preclaims: 0,
+            is_calm: false,
             spans: false,
             loans: 0,
             conflicts: 0,
@@ -134,7 +137,7 @@ impl World {
                 false => 1,
             };
             for _ in 0..copies {
-                let late = if self.rng.percent(5) { SUSPECT_US } else { 300 };
+                let late = if self.rng.percent(5) && !self.is_calm { SUSPECT_US } else { 300 };
                 let at = self.now + 1 + self.rng.below(late);
                 self.messages.push((at, id(from), to, message));
             }
@@ -169,9 +172,11 @@ impl World {
         match message {
             LockMessage::Ask(request) => {
                 let mut answers = vec![];
-                let passed = self.manager(to).asked(request, now, |answer| answers.push(answer));
-                for answer in answers {
-                    self.send(to, NodeSet::only(from), answer);
+                let passed = self
+                    .manager(to)
+                    .asked(request, now, |node, answer| answers.push((node, answer)));
+                for (node, answer) in answers {
+                    self.send(to, NodeSet::only(node), answer);
                 }
                 self.wake(to, passed);
             }
@@ -229,7 +234,7 @@ impl World {
     /// What a node says to this.
     fn answer(&mut self, node: usize, request: Request) -> LockMessage {
         let (now, mut answers) = (Instant(self.now), vec![]);
-        self.manager(node).asked(request, now, |answer| answers.push(answer));
+        self.manager(node).asked(request, now, |_, answer| answers.push(answer));
         answers[0]
     }
 
@@ -335,6 +340,7 @@ impl World {
             Doing::Rests(_) => {
                 let is_large = self.larges > 0 && self.rng.below(100) < self.larges;
                 let n = 1 + self.rng.below(if is_large { 60 } else { 3 });
+                let n = if self.is_calm { 1 } else { n };
                 let is_single = self.singles > 0 && self.rng.below(100) < self.singles;
                 let mut wants = match is_single {
                     true => vec![(self.draw().0, Strength::NoKeyUpdate)],
@@ -454,7 +460,17 @@ impl World {
             for node in self.alive {
                 (0..PLACES).for_each(|at| self.turn(node.index(), at));
             }
+            assert!(!self.is_calm || !self.is_stalled(), "an answer is missing at {}", self.now);
         }
+    }
+
+    /// Whether somebody waits, and nothing is going to happen before he asks again.
+    fn is_stalled(&self) -> bool {
+        let all = self.nodes.iter().flat_map(|node| &node.clients);
+        let mut busy = all.filter(|client| !matches!(client.doing, Doing::Rests(_))).peekable();
+        self.messages.is_empty()
+            && busy.peek().is_some()
+            && busy.all(|client| matches!(client.doing, Doing::Waits { ask, .. } if ask > self.now))
     }
 }
 
@@ -908,7 +924,7 @@ fn who_waits_counts_with_a_node_that_has_returned() {
     for mut share in shares {
         let _ = waiter.answered(id(1), &LockMessage::Busy(ticket, Some(Strength::Share)));
         share.ticket.clock = ticket.clock + 1;
-        assert_eq!(waiter.asked(share, now, drop), [0], "it passes");
+        assert_eq!(waiter.asked(share, now, |_, _| {}), [0], "it passes");
         ticket = waiter.request(0).unwrap().ticket;
     }
     assert!(matches!(waiter.look(0, all), Standing::Waits(nodes, _) if nodes.contains(id(2))));
@@ -1021,4 +1037,13 @@ fn preclaims_lapse_when_their_statement_stands_still() {
     assert!(world.updates(1, 0, 3).is_some());
     assert!([1, 2].into_iter().all(|key| world.updates(1, 1, key).is_none()), "it uses these");
     assert_eq!(world.updates(0, 0, 3), None, "it has not asked again");
+}
+
+#[test]
+fn nobody_waits_for_a_row_that_nobody_has() {
+    for seed in 0..300 {
+        let mut world = World::new(seed, 2 + seed as usize % 3, 60, false);
+        (world.is_calm, world.refers) = (true, [1, 40, 80][seed as usize / 3 % 3]);
+        world.run();
+    }
 }

@@ -245,7 +245,7 @@ impl World {
         let request = self.manager(node).request(0).unwrap();
         for other in (0..NODES).filter(|other| *other != node) {
             let mut answers = Vec::new();
-            self.manager(other).asked(request, Instant(1), |answer| answers.push(answer));
+            self.manager(other).asked(request, Instant(1), |_, answer| answers.push(answer));
             for answer in answers {
                 self.manager(node).answered(id(other), &answer);
             }

@@ -288,15 +288,18 @@ pub fn sleep(had: u32, firm_us: u64, wait: &mut dyn FnMut()) -> bool {
     shmem::row_locks(|locks| locks.wake(me))
 }
 
-/// Sends the answers that `body` gives for this session's place.
-fn answering(body: impl FnOnce(&mut LockManager<'_>, usize, &mut dyn FnMut(NodeId, LockMessage))) {
+/// Sends the answers that `body` gives, which gets this process' place.
+fn answering<R>(
+    body: impl FnOnce(&mut LockManager<'_>, usize, &mut dyn FnMut(NodeId, LockMessage)) -> R,
+) -> R {
     let mut answers = Vec::new();
-    shmem::row_locks(|locks| {
-        body(locks, proc::my_procno() as usize, &mut |node, answer| answers.push((node, answer)));
+    let result = shmem::row_locks(|locks| {
+        body(locks, proc::my_procno() as usize, &mut |node, answer| answers.push((node, answer)))
     });
     for (node, answer) in answers {
         send(NodeSet::only(node), answer);
     }
+    result
 }
 
 /// Whether another node's session waits for a row of this one.
@@ -315,26 +318,18 @@ pub fn take(from: NodeId, message: LockMessage) {
 fn handle(from: NodeId, message: LockMessage) {
     match message {
         LockMessage::Ask(request) if request.ticket.node == from => {
-            let mut answers = Vec::new();
             let now = proc::now();
-            let passed =
-                shmem::row_locks(|locks| locks.asked(request, now, |answer| answers.push(answer)));
-            answers.into_iter().for_each(|answer| send(NodeSet::only(from), answer));
+            let passed = answering(|locks, _, answer| locks.asked(request, now, answer));
             passed.into_iter().for_each(|at| proc::wake(at as proc::ProcNo));
         }
         LockMessage::Ask(_) => {}
-        LockMessage::Granted { .. } | LockMessage::Lent { .. } | LockMessage::Busy(..) => {
-            if let Some(at) = shmem::row_locks(|locks| locks.answered(from, &message)) {
-                proc::wake(at as proc::ProcNo);
-            }
-            if let LockMessage::Granted { ticket, .. } | LockMessage::Busy(ticket, _) = message {
-                let mut answers = Vec::new();
-                let passed = shmem::row_locks(|locks| {
-                    locks.reconsider(ticket, |node, answer| answers.push((node, answer)))
-                });
-                answers.into_iter().for_each(|(node, answer)| send(NodeSet::only(node), answer));
-                passed.into_iter().for_each(|at| proc::wake(at as proc::ProcNo));
-            }
+        LockMessage::Granted { ticket, .. }
+        | LockMessage::Lent { ticket, .. }
+        | LockMessage::Busy(ticket, _) => {
+            let woken = answering(|locks, _, answer| {
+                locks.answered(from, &message).into_iter().chain(locks.reconsider(ticket, answer))
+            });
+            woken.for_each(|at| proc::wake(at as proc::ProcNo));
         }
         LockMessage::Chase(search, request) => {
             deadlocks::follow_each(shmem::row_locks(|locks| locks.chased(search, &request)));

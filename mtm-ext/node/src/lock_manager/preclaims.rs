@@ -3,7 +3,7 @@
 //! On one server that row would be free, so nobody must wait for it in a circle. All of a transaction's lapse when it stands
 //! still, and it asks again for each row.
 
-use super::{Lock, LockManager, LockMessage, Purpose, Request, Row};
+use super::{LockManager, LockMessage, Purpose, Request, Row};
 use mtm_core::{Instant, NodeId};
 
 /// Who has come to no further one for so long stands still, in microseconds.
@@ -44,21 +44,23 @@ impl LockManager<'_> {
         self.places[at].preclaims = Some(preclaims);
     }
 
-    /// Ends those of processes that stand still in the way of this request.
-    pub(super) fn pass_preclaims(&mut self, request: &Request, now: Instant) {
+    /// Ends those of processes that stand still in the way of this request. Whether there were any.
+    pub(super) fn pass_preclaims(&mut self, request: &Request, now: Instant) -> bool {
         let stands_still =
             |at: &usize| self.places[*at].preclaims.is_some_and(|all| all.lapse_at <= now);
         let owners =
             self.holders(request).filter(|lock| lock.is_preclaim).map(|lock| lock.place as usize);
-        for at in owners.filter(stands_still).collect::<Vec<_>>() {
-            self.lapse(at);
+        let owners: Vec<_> = owners.filter(stands_still).collect();
+        for at in &owners {
+            self.lapse(*at);
         }
+        !owners.is_empty()
     }
 
     /// Whether it may have had some.
     fn lapse(&mut self, at: usize) -> bool {
         let Some(Preclaims { had, .. }) = self.places[at].preclaims.take() else { return false };
-        self.change_since(at, had, |lock: &mut Lock| {
+        self.change_since(at, had, |lock| {
             if core::mem::take(&mut lock.is_preclaim) {
                 lock.lower(Purpose::Check);
             }

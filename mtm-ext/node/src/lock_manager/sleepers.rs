@@ -36,7 +36,8 @@ impl LockManager<'_> {
     }
 
     /// Takes their row from sleepers if nobody else is in the way of this request. One whose turn has come keeps it.
-    pub(super) fn pass_sleepers(&mut self, request: &Request, now: Instant) {
+    /// Whether there were any.
+    pub(super) fn pass_sleepers(&mut self, request: &Request, now: Instant) -> bool {
         let yields = |lock: &Lock| {
             let sleep = self.unused_in(lock).filter(|sleep| sleep.yields_at <= now)?;
             let keeps_it_waiting = |other: &Lock| {
@@ -49,12 +50,14 @@ impl LockManager<'_> {
                 .any(keeps_it_waiting)
                 .then_some((lock.place as usize, sleep.had))
         };
-        let sleepers: Option<Vec<_>> = self.holders(request).map(yields).collect();
-        for (at, had) in sleepers.into_iter().flatten() {
+        let sleepers =
+            self.holders(request).map(yields).collect::<Option<Vec<_>>>().unwrap_or_default();
+        for &(at, had) in &sleepers {
             self.give_back(at, had);
             self.places[at].loans.refund();
             self.places[at].sleep = None;
         }
+        !sleepers.is_empty()
     }
 
     /// Other processes of this node that are in the way of the one at `at`, and how much of its row they have. None unless

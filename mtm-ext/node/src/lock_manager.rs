@@ -249,6 +249,12 @@ impl Shared {
         active: PlaceSet::EMPTY,
     };
 
+    /// From this place on nobody is `waiting`. The first ones are used first.
+    fn waiting_end(&self) -> usize {
+        let used = self.waiting.iter().enumerate().filter(|(_, slot)| slot.is_some());
+        used.take(self.n_waiting as usize).last().map_or(0, |(at, _)| at + 1)
+    }
+
     /// What is known of a table. Another one may have taken its place: then its rows are asked for again.
     fn table(&mut self, name: u64) -> &mut Table {
         let table = &mut self.tables[name as usize % TABLES];
@@ -500,9 +506,7 @@ impl LockManager<'_> {
         (place.wanted, place.sleep) = (None, None);
         place.is_optimistic &= keeps > 0;
         place.preclaims.take_if(|_| keeps == 0);
-        if self.shared.n_waiting > 0 {
-            self.answer_waiting(answer);
-        }
+        self.answer_waiting(answer);
     }
 
     /// The process at `at` has not changed the rows that it has locked since it `had` so many. It waits for nothing.
@@ -529,7 +533,7 @@ impl LockManager<'_> {
     }
 
     fn answer_waiting(&mut self, mut answer: impl FnMut(NodeId, LockMessage)) {
-        for at in 0..MOST_WAITING {
+        for at in 0..self.shared.waiting_end() {
             let Some(waiting @ Waiting { request, .. }) = self.shared.waiting[at] else { continue };
             let held = self.held(&request);
             if held.is_some() && held < waiting.held {
@@ -662,7 +666,8 @@ impl LockManager<'_> {
 
     fn remember(&mut self, new: Waiting) {
         let (Waiting { request, at: now, .. }, mut free) = (new, None);
-        for (at, slot) in self.shared.waiting.iter_mut().enumerate() {
+        let end = self.shared.waiting_end();
+        for (at, slot) in self.shared.waiting.iter_mut().enumerate().take(end + 1) {
             match slot {
                 Some(waiting) if waiting.request.ticket == request.ticket => {
                     *waiting = new;
@@ -773,7 +778,7 @@ impl LockManager<'_> {
     /// Whether another node waits for the transaction of this process.
     pub fn is_waited_for(&self, at: usize) -> bool {
         let waits = |one: &Waiting| self.in_the_way_of(&one.request).any(|other| other == at);
-        self.shared.n_waiting > 0 && self.shared.waiting.iter().flatten().any(waits)
+        self.shared.waiting.iter().flatten().take(self.shared.n_waiting as usize).any(waits)
     }
 
     /// A search has come to the process at `at`, for which the searcher waits in the end.

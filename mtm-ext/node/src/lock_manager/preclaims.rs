@@ -28,7 +28,7 @@ impl LockManager<'_> {
 
     /// It has no more use for those that are left, or has to wait. `answer` sends what others have waited for.
     pub fn drop_preclaims(&mut self, at: usize, answer: impl FnMut(NodeId, LockMessage)) {
-        if self.lapse(at) && self.shared.n_waiting > 0 {
+        if self.lapse(at) {
             self.answer_waiting(answer);
         }
     }

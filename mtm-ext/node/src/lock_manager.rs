@@ -673,10 +673,11 @@ impl LockManager<'_> {
                     *waiting = new;
                     return;
                 }
-                // A process waits for one row at a time.
+                // A process waits for one row at a time. Its earlier request may come later.
                 Some(waiting)
                     if waiting.request.ticket.node == request.ticket.node
                         && waiting.request.ticket.place == request.ticket.place
+                        && waiting.request.ticket < request.ticket
                         || now.since(waiting.at) > FORGET_US =>
                 {
                     *slot = None;

@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 28] = [
+const ON_NEWEST: [&str; 30] = [
     "receiver_terminated_within",
     "last_values::",
     "commit::",
@@ -72,6 +72,8 @@ const ON_NEWEST: [&str; 28] = [
     "upsert_moments::",
     "needless_waits::",
     "local_waits::",
+    "row_orders::",
+    "awaited_rows::",
     "object_waits::",
     "dependency_waits::",
     "exclusions::",

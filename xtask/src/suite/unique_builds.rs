@@ -14,6 +14,10 @@ checks!("unique_builds":
     duplicates_that_no_build_has_seen,
 );
 
+/// Whether a node has a session that builds an index for another one.
+const BUILDS: &str = "EXISTS (SELECT FROM pg_stat_activity
+     WHERE query LIKE '%CALL %mtm_index_step%' AND pid <> pg_backend_pid())";
+
 /// Makes a table, and returns the statement for its index.
 fn prepare(a: &Arena, table: &str) -> Result<String> {
     a.run(1, &format!("CREATE TABLE {table}(id int PRIMARY KEY, v int); INSERT INTO {table} SELECT g, g FROM generate_series(1, 100) g"))?;
@@ -34,6 +38,7 @@ fn behind_the_others(
     let held = writer(a, 2, &format!("UPDATE {table} SET v = 0 WHERE id <= 2"))?;
     during(a, 1, statement, move || {
         [1, 3].into_iter().try_for_each(|id| comes_true(a, id, &state(table, "indisready")))?;
+        comes_true(a, 2, &format!("SELECT {BUILDS}"))?;
         held.run(writes)?;
         held.run("COMMIT")?;
         Ok(())
@@ -58,9 +63,7 @@ fn duplicates_that_go_again(a: &Arena) -> Result<()> {
     let create = prepare(a, "ub_repair")?;
     a.run(1, "INSERT INTO ub_repair VALUES (101, 7)")?;
     fails(&a.on(1)?, &create, "23505")?;
-    let has_ended =
-        "SELECT count(*) = 0 FROM pg_stat_activity WHERE query LIKE 'CALL %mtm_index_step%'";
-    a.ids().into_iter().try_for_each(|id| comes_true(a, id, has_ended))?;
+    a.ids().into_iter().try_for_each(|id| comes_true(a, id, &format!("SELECT NOT {BUILDS}")))?;
     a.run(1, "DELETE FROM ub_repair WHERE id = 101")?;
     let repair = "REINDEX INDEX CONCURRENTLY ub_repair_v";
     behind_the_others(a, "ub_repair", repair, &writes("ub_repair"))??;

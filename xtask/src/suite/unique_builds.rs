@@ -12,10 +12,12 @@ checks!("unique_builds":
     duplicates_that_go_again,
     duplicates_that_stay,
     duplicates_that_no_build_has_seen,
+    equal_nulls_that_no_build_has_seen,
+    rows_move_during_the_search,
 );
 
 /// Whether a node has a session that builds an index for another one.
-const BUILDS: &str = "EXISTS (SELECT FROM pg_stat_activity
+pub(super) const BUILDS: &str = "EXISTS (SELECT FROM pg_stat_activity
      WHERE query LIKE '%CALL %mtm_index_step%' AND pid <> pg_backend_pid())";
 
 /// Makes a table, and returns the statement for its index.
@@ -86,24 +88,77 @@ fn duplicates_that_stay(a: &Arena) -> Result<()> {
     a.run(3, "DROP TABLE ub_stay").map(drop)
 }
 
-/// All nodes have validated their index, and two take the same value from each other.
 fn duplicates_that_no_build_has_seen(a: &Arena) -> Result<()> {
-    let create = prepare(a, "ub_late")?;
-    let has_validated =
+    after_validation(a, "ub_late", &prepare(a, "ub_late")?, "500")
+}
+
+fn equal_nulls_that_no_build_has_seen(a: &Arena) -> Result<()> {
+    let create = prepare(a, "ub_nulls")?.replace("WHERE v <> 0", "NULLS NOT DISTINCT");
+    after_validation(a, "ub_nulls", &create, "NULL::int")
+}
+
+/// All nodes have validated their index, and two take the same value from each other.
+fn after_validation(a: &Arena, table: &str, create: &str, value: &str) -> Result<()> {
+    let has_validated = format!(
         "SELECT count(*) = 1 FROM pg_stat_progress_create_index JOIN pg_stat_activity USING (pid)
-         WHERE relid = 'ub_late'::regclass AND phase = 'index validation: scanning table'";
-    let held = writer(a, 2, "DELETE FROM ub_late WHERE id = 1")?;
-    let ended = during(a, 1, &create, move || {
-        comes_true(a, 1, has_validated)?;
+         WHERE relid = '{table}'::regclass AND phase = 'index validation: scanning table'"
+    );
+    let held = writer(a, 2, &format!("DELETE FROM {table} WHERE id = 1"))?;
+    let ended = during(a, 1, create, move || {
+        comes_true(a, 1, &has_validated)?;
         let last = a.by_votes(1)?;
-        last.run("BEGIN; INSERT INTO ub_late VALUES (101, 500)")?;
+        last.run(&format!("BEGIN; INSERT INTO {table} VALUES (101, {value})"))?;
+        // A HOT update: the entry does not point to the version that counts.
+        last.run(&format!("UPDATE {table} SET v = v WHERE id = 101"))?;
         held.run("COMMIT")?;
         comes_true(a, 1, &format!("{has_validated} AND wait_event = 'virtualxid'"))?;
-        a.by_votes(3)?.run("INSERT INTO ub_late VALUES (102, -500)")?;
+        a.by_votes(3)?.run(&format!("INSERT INTO {table} VALUES (102, -{value})"))?;
         last.run("COMMIT")?;
         Ok(())
     })?;
-    has_failed(a, "ub_late", &ended)?;
-    fails(&a.on(2)?, "REINDEX INDEX CONCURRENTLY ub_late_v", "23505")?;
-    a.run(3, "DROP TABLE ub_late").map(drop)
+    has_failed(a, table, &ended)?;
+    fails(&a.on(2)?, &format!("REINDEX INDEX CONCURRENTLY {table}_v"), "23505")?;
+    a.run(3, &format!("DROP TABLE {table}")).map(drop)
+}
+
+/// Neither versions of one row are duplicates, nor nulls. The index's function stops the search at one row.
+fn rows_move_during_the_search(a: &Arena) -> Result<()> {
+    let create = prepare(a, "ub_moved")?.replace("abs", "ub_gate");
+    a.run(
+        1,
+        "CREATE FUNCTION ub_gate(v int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+           WHILE v = 50 AND EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'ub_gate') LOOP
+             PERFORM pg_sleep(0.01), pg_stat_clear_snapshot();
+           END LOOP;
+           RETURN CASE WHEN v < 98 THEN v END;
+         END $$",
+    )?;
+    // Room for new versions before the old ones, where the index meets them first.
+    a.run(1, "DELETE FROM ub_moved WHERE id < 40")?;
+    a.run(1, "VACUUM (INDEX_CLEANUP ON) ub_moved")?;
+    let held = writer(a, 2, "DELETE FROM ub_moved WHERE id = 40")?;
+    let builder =
+        "SELECT count(*) = 1 FROM pg_stat_progress_create_index JOIN pg_stat_activity USING (pid)
+         WHERE relid = 'ub_moved'::regclass AND wait_event =";
+    during(a, 1, &create, move || {
+        comes_true(a, 1, &state("ub_moved", "indisready"))?;
+        let gate = a.on(1)?;
+        gate.run("SET application_name = ub_gate")?;
+        held.run(
+            "INSERT INTO ub_moved VALUES (101, 41); DELETE FROM ub_moved WHERE id = 101; COMMIT",
+        )?;
+        comes_true(a, 1, &format!("{builder} 'PgSleep'"))?;
+        a.run(1, "UPDATE ub_moved SET id = -id WHERE id IN (60, 99); UPDATE ub_moved SET v = v WHERE id = 61")?;
+        let open = writer(
+            a,
+            1,
+            "UPDATE ub_moved SET id = -id WHERE v = 55; UPDATE ub_moved SET id = 555 WHERE v = 55",
+        )?;
+        drop(gate);
+        comes_true(a, 1, &format!("{builder} 'transactionid'"))?;
+        open.run("COMMIT")?;
+        Ok(())
+    })??;
+    a.expect(&state("ub_moved", "indisvalid"), "t")?;
+    a.run(3, "DROP TABLE ub_moved; DROP FUNCTION ub_gate").map(drop)
 }

@@ -6,7 +6,7 @@ use super::checks;
 use super::failover::all_online;
 use crate::session::{Session, SqlError};
 use crate::wait::until;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 
 checks!("concurrently":
@@ -15,6 +15,7 @@ checks!("concurrently":
     readers_hold_up_a_drop_and_nobody_else,
     writers_of_the_same_node,
     two_at_a_time,
+    dropped_while_it_is_built,
     a_failed_one_can_be_dropped,
     a_failed_one_can_be_repaired,
     all_kinds_of_indexes,
@@ -162,6 +163,32 @@ fn two_at_a_time(a: &Arena) -> Result<()> {
     ensure!(one? | two?, "none of them was successful");
     a.same(&indexes("c_two"))?;
     a.can_write()
+}
+
+/// The index is invalid when the DROP begins, and valid when that has its lock.
+fn dropped_while_it_is_built(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE c_early(id int PRIMARY KEY, v int)")?;
+    let locks = "SELECT FROM pg_locks WHERE relation = 'c_early'::regclass";
+    for how in ["CONCURRENTLY", ""] {
+        a.run(1, "INSERT INTO c_early VALUES (1, 7), (2, 7)")?;
+        a.on(1)?.refused("CREATE UNIQUE INDEX CONCURRENTLY c_early_v ON c_early(v)")?;
+        let has_ended = format!("SELECT NOT {}", super::unique_builds::BUILDS);
+        a.ids().into_iter().try_for_each(|id| comes_true(a, id, &has_ended))?;
+        a.run(1, "DELETE FROM c_early")?;
+        // Unlike a build CONCURRENTLY, this keeps its lock until the index is valid.
+        let build = writer(a, 1, "REINDEX INDEX c_early_v")?;
+        let statement = format!("DROP INDEX {how} c_early_v");
+        let what = || statement.clone();
+        during(a, 1, &statement, move || {
+            comes_true(a, 1, &format!("SELECT EXISTS ({locks} AND NOT granted)"))?;
+            build.run("COMMIT")?;
+            Ok(())
+        })
+        .with_context(what)?
+        .with_context(what)?;
+        a.expect(&has_index("c_early_v"), "f").with_context(what)?;
+    }
+    Ok(())
 }
 
 /// As the manual says: drop the invalid index and try again.

@@ -1,7 +1,7 @@
 //! The replicated steps, as an apply worker executes them.
 
-use super::detach;
 use super::steps::{is_complete, keep_name, table_of, target};
+use super::{detach, leftovers};
 use crate::ddl::applying::replays;
 use crate::ddl::permission_checks::{Right, check, locked};
 use crate::ddl::{changed_objects, skip_statement, touched_relations};
@@ -279,8 +279,12 @@ unsafe fn drop(stmt: *const pg_sys::DropStmt, flags: Flags) -> bool {
         return concurrent && flags.has(Flags::MISSING_OK);
     };
     let state = IndexState::of(index);
-    // What had failed on its origin alone is not what has the same name here.
-    if flags.has(Flags::MISSING_OK) && state.is_some_and(|state| state.valid) {
+    // What had failed on its origin alone is not what has the same name here. The flag does not prove that: an index of all
+    // nodes may have become valid while the statement waited for its lock.
+    if flags.has(Flags::MISSING_OK)
+        && state.is_some_and(|state| state.valid)
+        && leftovers::is_one(index)
+    {
         return true;
     }
     if !concurrent {

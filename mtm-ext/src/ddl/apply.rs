@@ -271,7 +271,7 @@ fn execute(s: &Statement) {
     // SAFETY: inside a transaction; popped below.
     unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) };
     // SAFETY: a fresh tree of the parser.
-    unsafe { dropped_roles::refuse_needed((*raw).stmt) };
+    unsafe { dropped_roles::prepare((*raw).stmt) };
     // SAFETY: a fresh tree of the parser.
     unsafe { super::internal_triggers::resolve((*raw).stmt) };
     if crate::guc::guesses() {

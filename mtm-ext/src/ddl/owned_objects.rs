@@ -105,6 +105,17 @@ pub(super) unsafe fn property(stmt: *const pg_sys::Node) -> Vec<(Oid, Oid)> {
     set.map(|set| set.find(core::ptr::null_mut(), |_, _| true)).unwrap_or_default()
 }
 
+/// What needs a role in this database, as its owner or else in another way.
+pub(super) fn needing(role: Oid, as_owner: bool) -> Vec<(Oid, Oid)> {
+    let mut found = Vec::new();
+    needs(BY_ROLE, [(5, pg_sys::AuthIdRelationId), (6, role)], core::ptr::null_mut(), |need, _| {
+        if need.database.to_u32() == xact::my_database() && (need.how == OWNER) == as_owner {
+            found.push((need.class, need.object));
+        }
+    });
+    found
+}
+
 impl Set {
     fn has(&self, need: &Need) -> bool {
         self.roles.contains(&need.role) && (self.with_rights || need.how == OWNER)

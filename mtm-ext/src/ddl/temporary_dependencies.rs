@@ -192,7 +192,7 @@ pub(super) fn refuse_common(effects: &Effects) {
 }
 
 /// Whether it is, or belongs to, something of a session's own schema.
-fn is_in_temporary_schema(object: Object) -> bool {
+pub(super) fn is_in_temporary_schema(object: Object) -> bool {
     // SAFETY: an ERROR where users have nested things deeper than the stack is.
     unsafe { pg_sys::check_stack_depth() };
     let (mut found, mut wholes) = (false, Vec::new());

@@ -2,13 +2,17 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::failover::all_online;
 use super::value_waits::fails;
+use crate::wait::until;
 use anyhow::{Context, Result, ensure};
+use std::time::Duration;
 
 checks!("temporary_names":
     schemas_are_each_nodes_own,
     types_of_temporary_columns,
     functions_that_read_temporary_tables,
+    roles_go_despite_temporary_schemas,
 );
 
 fn schemas_are_each_nodes_own(a: &Arena) -> Result<()> {
@@ -122,4 +126,43 @@ fn functions_that_read_temporary_tables(a: &Arena) -> Result<()> {
     session.run("ALTER TABLE tn_rows ADD most int; UPDATE tn_rows SET most = tn_most()")?;
     a.expect("SELECT most FROM tn_rows", "10")?;
     a.run(2, "DROP TABLE tn_rows").map(drop)
+}
+
+/// The node that drops a role cannot know what it has in those of others.
+fn roles_go_despite_temporary_schemas(a: &Arena) -> Result<()> {
+    let roles = "tn_user, tn_second, tn_reader, tn_maker, tn_owner";
+    a.run(1, "CREATE ROLE tn_giver")?;
+    let session = a.on(3)?;
+    session.run("CREATE TEMP TABLE tn_left(v serial); CREATE TEMP TABLE tn_shown(v text)")?;
+    let own = session.one("SELECT pg_my_temp_schema()::regnamespace")?;
+    let give = || -> Result<()> {
+        roles
+            .split(", ")
+            .try_for_each(|role| a.run(1, &format!("CREATE ROLE {role}")).map(drop))?;
+        session.run(&format!(
+            "GRANT USAGE ON SCHEMA {own} TO tn_user, tn_giver WITH GRANT OPTION;
+             SET ROLE tn_giver; GRANT USAGE ON SCHEMA {own} TO tn_second; RESET ROLE;
+             ALTER DEFAULT PRIVILEGES IN SCHEMA {own} GRANT SELECT ON TABLES TO tn_reader;
+             ALTER DEFAULT PRIVILEGES FOR ROLE tn_maker IN SCHEMA {own} GRANT SELECT ON TABLES TO tn_giver, tn_owner;
+             ALTER SCHEMA {own} OWNER TO tn_owner"
+        ))?;
+        Ok(())
+    };
+    give()?;
+    a.run(1, &format!("DROP ROLE {roles}"))?;
+
+    give()?;
+    // A crash leaves these behind.
+    session
+        .run("ALTER TABLE tn_left OWNER TO tn_owner; GRANT SELECT (v) ON tn_shown TO tn_user")?;
+    // A commit that is flushed, and all before it.
+    a.run(3, "COMMENT ON ROLE tn_giver IS 'stays'")?;
+    a.cluster.node(3)?.kill()?;
+    until("the roles are dropped without node 3", Duration::from_secs(40), || {
+        Ok(a.run(1, &format!("DROP ROLE IF EXISTS {roles}")).ok())
+    })?;
+    a.cluster.node(3)?.start()?;
+    all_online(a)?;
+    a.expect("SELECT to_regrole('tn_owner') IS NULL", "t")?;
+    a.run(2, "DROP ROLE tn_giver").map(drop)
 }

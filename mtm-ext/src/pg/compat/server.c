@@ -25,6 +25,8 @@
 #include "commands/async.h"
 #include "commands/cluster.h"
 #include "commands/matview.h"
+#include "commands/policy.h"
+#include "commands/schemacmds.h"
 #include "commands/sequence.h"
 #include "commands/tablecmds.h"
 #include "common/hashfn.h"

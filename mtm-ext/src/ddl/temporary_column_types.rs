@@ -4,7 +4,7 @@
 use super::temporary;
 use crate::pg::parse::{Quiet, bytes, c_text, elements, parse_one, tag};
 use mtm_node::sql::behind_column_type;
-use pgrx::pg_sys::{self, NodeTag};
+use pgrx::pg_sys::{self, NodeTag, ObjectType};
 use std::collections::BTreeMap;
 
 /// A statement's text with these names; `None` if it can stay. Inside a transaction.
@@ -42,7 +42,6 @@ unsafe fn collect(node: *mut pg_sys::Node, found: &mut BTreeMap<i32, Vec<u8>>) {
                 return found.extend(resolved(of).map(|name| (of.location, name)));
             }
             NodeTag::T_List => elements(node.cast()),
-            NodeTag::T_DefElem => parts!(DefElem: arg),
             NodeTag::T_FunctionParameter => parts!(FunctionParameter: argType),
             NodeTag::T_ObjectWithArgs => parts!(ObjectWithArgs: objfuncargs),
             NodeTag::T_CreateFunctionStmt => {
@@ -66,9 +65,20 @@ unsafe fn collect(node: *mut pg_sys::Node, found: &mut BTreeMap<i32, Vec<u8>>) {
             NodeTag::T_CreateCastStmt => parts!(CreateCastStmt: func),
             NodeTag::T_CreateOpClassItem => parts!(CreateOpClassItem: name),
             NodeTag::T_CreateOpClassStmt => parts!(CreateOpClassStmt: items),
-            NodeTag::T_CreateRangeStmt => parts!(CreateRangeStmt: params),
+            NodeTag::T_CreateRangeStmt => {
+                options((*node.cast::<pg_sys::CreateRangeStmt>()).params, &["subtype"])
+            }
             NodeTag::T_CreateTransformStmt => parts!(CreateTransformStmt: fromsql, tosql),
-            NodeTag::T_DefineStmt => parts!(DefineStmt: args, definition),
+            NodeTag::T_DefineStmt => {
+                let define = &*node.cast::<pg_sys::DefineStmt>();
+                let types: &[&str] = match define.kind {
+                    ObjectType::OBJECT_AGGREGATE => &["basetype", "stype", "stype1", "mstype"],
+                    ObjectType::OBJECT_OPERATOR => &["leftarg", "rightarg"],
+                    ObjectType::OBJECT_TYPE => &["like", "element"],
+                    _ => &[],
+                };
+                [parts!(DefineStmt: args), options(define.definition, types)].concat()
+            }
             NodeTag::T_DropStmt => parts!(DropStmt: objects),
             NodeTag::T_GrantStmt => parts!(GrantStmt: objects),
             NodeTag::T_RenameStmt => parts!(RenameStmt: object),
@@ -76,6 +86,20 @@ unsafe fn collect(node: *mut pg_sys::Node, found: &mut BTreeMap<i32, Vec<u8>>) {
             _ => return,
         };
         parts.into_iter().for_each(|part| collect(part, found));
+    }
+}
+
+/// The values of these options. The grammar takes a type for any option, but others mean its spelling.
+///
+/// # Safety
+/// A list of the parser's options.
+unsafe fn options(list: *mut pg_sys::List, names: &[&str]) -> Vec<*mut pg_sys::Node> {
+    // SAFETY: the caller's promise; each has a name.
+    unsafe {
+        let all = elements::<pg_sys::DefElem>(list).into_iter();
+        all.filter(|one| names.iter().any(|name| name.as_bytes() == bytes((**one).defname)))
+            .map(|one| (*one).arg)
+            .collect()
     }
 }
 

@@ -91,6 +91,9 @@ fn types_of_temporary_columns(a: &Arena) -> Result<()> {
          CREATE AGGREGATE tn_sum(tn_model.id%TYPE) (sfunc = int8pl, stype = tn_model.id%TYPE)",
     )?;
     a.expect("SELECT tn_typed(1, '{x}'), tn_table(2), tn_sum(3)", "calm,2,3")?;
+    // Here it is only a way to write a string.
+    session.run("CREATE AGGREGATE tn_join(text) (sfunc = textcat, stype = text, initcond = tn_model.id%TYPE)")?;
+    a.expect("SELECT tn_join('!')", "tn_model.id%TYPE!")?;
     for statement in [
         "COMMENT ON FUNCTION tn_table(tn_model.id%TYPE) IS 'tn_model.id%TYPE'",
         "REVOKE ALL ON FUNCTION tn_table(tn_model.id%TYPE) FROM PUBLIC",

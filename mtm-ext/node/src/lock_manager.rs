@@ -38,9 +38,7 @@ use batches::Loans;
 use held::{Held, Pool};
 use mtm_core::{Instant, MAX_NODES, NodeId, NodeSet};
 use optimistic::{Stripes, closed_by};
-use preclaims::Preclaims;
 use proxies::Part;
-use sleepers::Sleep;
 
 /// What searches for deadlocks leave at somebody who waits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -159,6 +157,23 @@ impl Wanted {
                     || other.has.is_some_and(|has| has.excludes(held))
             })
     }
+}
+
+/// A sleeper that looks whether it still has its row before it goes on.
+#[derive(Clone, Copy, Debug)]
+struct Sleep {
+    /// How many locks it had before.
+    had: u32,
+    /// From when on it is passed.
+    yields_at: Instant,
+}
+
+/// The [`preclaims`] of one process.
+#[derive(Clone, Copy, Debug)]
+struct Preclaims {
+    /// How many locks it had before the first.
+    had: u32,
+    lapse_at: Instant,
 }
 
 /// One process and its transaction.

@@ -118,6 +118,14 @@ pub(crate) unsafe fn elements<T>(list: *mut pg_sys::List) -> Vec<*mut T> {
     }
 }
 
+/// The cells of a list; none for null.
+pub(crate) unsafe fn cells(list: *const pg_sys::List) -> impl Iterator<Item = pg_sys::ListCell> {
+    // SAFETY: a list's elements array holds `length` cells.
+    let n = if list.is_null() { 0 } else { unsafe { (*list).length as usize } };
+    // SAFETY: as above.
+    (0..n).map(move |i| unsafe { *(*list).elements.add(i) })
+}
+
 /// Whether all commands of an ALTER TABLE are of this kind.
 ///
 /// # Safety

@@ -2,9 +2,8 @@
 
 use super::keys;
 use crate::pg::catalog;
-use crate::pg::parse::{elements, tag};
+use crate::pg::parse::{cells, elements, tag};
 use crate::pg::plan_tree::{nodes, plans};
-use crate::transaction::statement_hooks::cells;
 use mtm_node::reach::{Condition, Reach, Reads};
 use pgrx::pg_sys::{self, CmdType, Datum, NodeTag, Oid};
 use smallvec::{SmallVec, smallvec};

@@ -4,6 +4,7 @@ use super::{single_statement, snapshot, upserts};
 use crate::locks::advisory;
 use crate::pg::callbacks::{self, About};
 use crate::pg::compat::{self, Port};
+pub(crate) use crate::pg::parse::cells;
 use crate::pg::session::{self, Login};
 use crate::pg::{next_hook, proc, rights, sys, timeouts, xact};
 use core::cell::Cell;
@@ -287,14 +288,6 @@ pub(super) unsafe fn only_looks(plan: *const pg_sys::PlannedStmt) -> bool {
             && called.all(|item| looking.contains(&Some((*item).hashValue)))
             && cells((*plan).relationOids).all(|cell| is_view_or_catalog(cell.oid_value, schema))
     }
-}
-
-/// The cells of a list; none for null.
-pub(crate) unsafe fn cells(list: *const pg_sys::List) -> impl Iterator<Item = pg_sys::ListCell> {
-    // SAFETY: a list's elements array holds `length` cells.
-    let n = if list.is_null() { 0 } else { unsafe { (*list).length as usize } };
-    // SAFETY: as above.
-    (0..n).map(move |i| unsafe { *(*list).elements.add(i) })
 }
 
 /// Under which hash the system cache knows a function of this name without arguments.

@@ -3,19 +3,11 @@
 //! On one server that row would be free, so nobody must wait for it in a circle. All of a transaction's lapse when it stands
 //! still, and it asks again for each row.
 
-use super::{LockManager, LockMessage, Purpose, Request, Row};
+use super::{LockManager, LockMessage, Preclaims, Purpose, Request, Row};
 use mtm_core::{Instant, NodeId};
 
 /// Who has come to no further one for so long stands still, in microseconds.
 const STANDS_STILL_US: u64 = 100_000;
-
-/// Those of one process.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Preclaims {
-    /// How many locks it had before the first.
-    had: u32,
-    lapse_at: Instant,
-}
 
 impl LockManager<'_> {
     /// The process at `at` uses none of the locks that it has got since it `had` so many, until it wants that one again.

@@ -6,17 +6,8 @@
 //! It may also wait for a transaction that has not locked the row: not yet, or not since a rollback to a savepoint, through which
 //! the server may let it sleep. If that one wants the row, it has it together with the sleeper, and asks as one who has it.
 
-use super::{Lock, LockManager, Purpose, Request, Strength, Wanted};
+use super::{Lock, LockManager, Purpose, Request, Sleep, Strength, Wanted};
 use mtm_core::Instant;
-
-/// A sleeper that looks whether it still has its row before it goes on.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sleep {
-    /// How many locks it had before.
-    had: u32,
-    /// From when on it is passed.
-    yields_at: Instant,
-}
 
 impl LockManager<'_> {
     /// The process at `at` does not use the locks that it has got since it `had` so many, until [`Self::wake`].

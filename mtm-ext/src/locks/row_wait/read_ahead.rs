@@ -4,10 +4,10 @@ use super::preclaim::{self, Coming, Readers};
 use super::taker::Taker;
 use crate::pg::callbacks::callbacks;
 use crate::pg::index_state::IndexState;
-use crate::pg::parse::tag;
+use crate::pg::parse::{cells, tag};
 use crate::pg::plan_tree;
 use crate::rows::lookups;
-use crate::transaction::statement_hooks::{self, cells};
+use crate::transaction::statement_hooks;
 use pgrx::pg_sys::{self, NodeTag, TupleTableSlot};
 use std::collections::VecDeque;
 

@@ -25,6 +25,8 @@ enum Doing {
     WaitsHere,
     /// It goes on then.
     Works(u64),
+    /// It rolls back to a savepoint then.
+    Tries(u64),
 }
 
 #[derive(Clone, Debug)]
@@ -35,6 +37,8 @@ struct Client {
     has: Vec<(Row, Strength)>,
     /// How many locks it had before it wanted the next row.
     had: u32,
+    /// It waits for the end of this process' transaction, which has given the row back.
+    sleeps_through: Option<usize>,
     /// It is a single update, which may be optimistic.
     is_single: bool,
     left: u32,
@@ -66,6 +70,8 @@ struct World {
     larges: u64,
     /// How many of a hundred rows are preclaimed, and wanted again after a pause.
     preclaims: u64,
+    /// And how many are given back by a rollback to a savepoint, and wanted again.
+    rollbacks: u64,
     /// Each transaction has one row and no message is late, so nobody needs to ask twice.
     is_calm: bool,
     /// Whether rows are ranges of a few keys.
@@ -78,6 +84,8 @@ struct World {
     passed: u32,
     /// And one who waited on his own node.
     passed_asleep: u32,
+    /// How often somebody shared the row of such a one.
+    joined: u32,
     sent: u32,
 }
 
@@ -92,6 +100,7 @@ impl World {
             wants: vec![],
             has: vec![],
             had: 0,
+            sleeps_through: None,
             is_single: false,
             left: transactions,
             since: 0,
@@ -113,6 +122,7 @@ impl World {
             singles: 0,
             larges: 0,
             preclaims: 0,
+            rollbacks: 0,
             is_calm: false,
             spans: false,
             loans: 0,
@@ -120,6 +130,7 @@ impl World {
             deadlocks: 0,
             passed: 0,
             passed_asleep: 0,
+            joined: 0,
             sent: 0,
         }
     }
@@ -144,12 +155,18 @@ impl World {
         }
     }
 
+    fn send_answers(&mut self, from: usize, answers: Vec<(NodeId, LockMessage)>) {
+        answers.into_iter().for_each(|(to, answer)| self.send(from, NodeSet::only(to), answer));
+    }
+
     /// Whom this process waits for on its own node, directly or through others.
     fn chain(&self, node: usize, at: usize) -> Vec<usize> {
         let (mut chain, mut next) = (vec![at], vec![at]);
         while let Some(at) = next.pop() {
-            let Some((row, strength)) = self.nodes[node].clients[at].waits_here() else { continue };
-            for other in self.holders(node, at, row, strength) {
+            if self.nodes[node].clients[at].waits_here().is_none() {
+                continue;
+            }
+            for other in self.blockers(node, at) {
                 if !chain.contains(&other) {
                     chain.push(other);
                     next.push(other);
@@ -157,6 +174,13 @@ impl World {
             }
         }
         chain
+    }
+
+    /// For whom the server lets this process wait before it has its next row.
+    fn blockers(&self, node: usize, at: usize) -> Vec<usize> {
+        let client = &self.nodes[node].clients[at];
+        let (row, strength) = *client.wants.last().unwrap();
+        self.holders(node, at, row, strength).into_iter().chain(client.sleeps_through).collect()
     }
 
     fn holders(&self, node: usize, but: usize, row: Row, strength: Strength) -> Vec<usize> {
@@ -175,9 +199,7 @@ impl World {
                 let passed = self
                     .manager(to)
                     .asked(request, now, |node, answer| answers.push((node, answer)));
-                for (node, answer) in answers {
-                    self.send(to, NodeSet::only(node), answer);
-                }
+                self.send_answers(to, answers);
                 self.wake(to, passed);
             }
             LockMessage::Granted { ticket, .. }
@@ -189,9 +211,7 @@ impl World {
                 let passed = self
                     .manager(to)
                     .reconsider(ticket, |node, answer| answers.push((node, answer)));
-                for (node, answer) in answers {
-                    self.send(to, NodeSet::only(node), answer);
-                }
+                self.send_answers(to, answers);
                 self.wake(to, passed);
             }
             LockMessage::Chase(search, request) => {
@@ -221,9 +241,7 @@ impl World {
 
     /// What PostgreSQL finds by itself.
     fn waits_for_itself(&self, node: usize, at: usize) -> bool {
-        let (row, strength) = *self.nodes[node].clients[at].wants.last().unwrap();
-        let holders = self.holders(node, at, row, strength);
-        holders.into_iter().any(|other| self.chain(node, other).contains(&at))
+        self.blockers(node, at).into_iter().any(|other| self.chain(node, other).contains(&at))
     }
 
     fn give_way(&mut self, node: usize, at: usize) {
@@ -241,10 +259,37 @@ impl World {
     fn release(&mut self, node: usize, at: usize) {
         let mut answers = vec![];
         self.manager(node).end(at, |to, answer| answers.push((to, answer)));
-        for (to, answer) in answers {
-            self.send(node, NodeSet::only(to), answer);
-        }
+        self.send_answers(node, answers);
         self.nodes[node].clients[at].has.clear();
+        for (other, client) in self.nodes[node].clients.iter_mut().enumerate() {
+            client.sleeps_through.take_if(|holder| [other, *holder].contains(&at));
+        }
+    }
+
+    /// It gives back the row that it has got last. That was in a released savepoint, so the server wakes nobody.
+    fn roll_back(&mut self, node: usize, at: usize) {
+        for other in 0..PLACES {
+            if self.waits_here_for(node, other, at) {
+                self.nodes[node].clients[other].sleeps_through = Some(at);
+            }
+        }
+        let client = &mut self.nodes[node].clients[at];
+        client.wants.extend(client.has.pop());
+        let (had, mut answers) = (client.had, vec![]);
+        self.manager(node).release(at, had, |to, answer| answers.push((to, answer)));
+        self.send_answers(node, answers);
+        self.nodes[node].clients[at].doing = Doing::Works(self.now + self.rng.below(2_000));
+    }
+
+    fn waits_here_for(&self, node: usize, at: usize, other: usize) -> bool {
+        self.nodes[node].clients[at].waits_here().is_some()
+            && self.blockers(node, at).contains(&other)
+    }
+
+    fn joins_sleeper(&mut self, node: usize, at: usize) -> bool {
+        let mut sleepers = self.manager(node).possible_sleepers(at);
+        sleepers.retain(|sleeper| self.waits_here_for(node, *sleeper, at));
+        sleepers.into_iter().any(|sleeper| self.manager(node).join_sleeper(at, sleeper))
     }
 
     fn got(&mut self, node: usize, at: usize) {
@@ -257,7 +302,7 @@ impl World {
             self.nodes[node].clients[at].doing = Doing::Works(now + pause);
             return;
         }
-        if !self.holders(node, at, row, strength).is_empty() {
+        if !self.blockers(node, at).is_empty() {
             if yields && !sleeps {
                 let now = Instant(self.now);
                 self.manager(node).sleep(at, had, now);
@@ -283,7 +328,8 @@ impl World {
         let until = self.now + self.rng.below(2_000);
         let client = &mut self.nodes[node].clients[at];
         client.has.extend(client.wants.pop());
-        client.doing = Doing::Works(until);
+        let rolls_back = yields && self.rollbacks > 0 && self.rng.below(100) < self.rollbacks;
+        client.doing = if rolls_back { Doing::Tries(until) } else { Doing::Works(until) };
     }
 
     fn want(&mut self, node: usize, at: usize, row: Row, strength: Strength) -> Wish {
@@ -328,14 +374,15 @@ impl World {
     fn turn(&mut self, node: usize, at: usize) {
         let now = self.now;
         let client = &mut self.nodes[node].clients[at];
-        if let Doing::Rests(_) | Doing::Works(_) = client.doing {
+        if let Doing::Rests(_) | Doing::Works(_) | Doing::Tries(_) = client.doing {
             client.since = now;
         }
         // Large transactions have their rows for longer.
         let limit = if self.larges > 0 { 10 * LIMIT_US } else { LIMIT_US };
         assert!(now - client.since < limit, "somebody waits for ever: {}", self.told());
         match self.nodes[node].clients[at].doing {
-            Doing::Rests(until) | Doing::Works(until) if until > now => {}
+            Doing::Rests(until) | Doing::Works(until) | Doing::Tries(until) if until > now => {}
+            Doing::Tries(_) => self.roll_back(node, at),
             Doing::Rests(_) if self.nodes[node].clients[at].left == 0 => {}
             Doing::Rests(_) => {
                 let is_large = self.larges > 0 && self.rng.below(100) < self.larges;
@@ -381,6 +428,12 @@ impl World {
                     Standing::Deadlock => {
                         self.deadlocks += 1;
                         self.give_way(node, at);
+                    }
+                    Standing::Waits(_, busy)
+                        if !busy.is_empty() && self.joins_sleeper(node, at) =>
+                    {
+                        self.joined += 1;
+                        self.nodes[node].clients[at].doing = Doing::Waits { ask: now, suspect };
                     }
                     Standing::Waits(missing, _) => self.repeat(node, at, missing, ask, suspect),
                 }
@@ -431,7 +484,7 @@ impl World {
         let alive = self.nodes.iter().zip(0..).filter(|(_, at)| self.alive.contains(id(*at)));
         let clients = alive.flat_map(|(node, _)| &node.clients).filter(|client| client.left > 0);
         let due = clients.map(|client| match client.doing {
-            Doing::Rests(at) | Doing::Works(at) => at,
+            Doing::Rests(at) | Doing::Works(at) | Doing::Tries(at) => at,
             Doing::Waits { ask, suspect } => ask.min(suspect),
             Doing::WaitsHere => self.now + 5_000,
         });
@@ -504,6 +557,18 @@ fn nor_where_most_locks_are_those_of_foreign_keys() {
     }
     assert!(passed > 100, "who waited was passed only {passed} times");
     assert!(asleep > 100, "sleepers were passed only {asleep} times");
+}
+
+#[test]
+fn nor_where_a_row_is_shared_with_a_sleeper() {
+    let mut joined = 0;
+    for seed in 0..200 {
+        let mut world = World::new(seed, 2 + seed as usize % 3, 30, seed % 2 == 1);
+        (world.rollbacks, world.refers) = (40, [0, 1, 60][seed as usize / 6 % 3]);
+        world.run();
+        joined += world.joined;
+    }
+    assert!(joined > 100, "sleepers were joined only {joined} times");
 }
 
 #[test]

@@ -187,6 +187,8 @@ fn look(state: &mut NodeState, rows: &Reads, waited_for: NodeSet) -> Look {
     for (one, changes) in all {
         match changes {
             _ if matches!(one, Awaited::Named(gid) if !waited_for.contains(gid.origin)) => {}
+            // As a user's PREPARE: its number is committed by another operation, with rows that nobody has compared.
+            Some((_, changed)) if changed == Reach::NONE => {}
             Some((number, changed)) if !rows.meet(&changed) => others.push((one, number, changed)),
             _ => awaited.push((one, changes.map(|(number, _)| number))),
         }

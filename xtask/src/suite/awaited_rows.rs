@@ -177,24 +177,29 @@ fn what_a_function_has_not_seen_stays_hidden(a: &Arena) -> Result<()> {
     );
     patiently(a, &tables, |cluster, writer, reader| {
         let holder = cluster.node(3)?.connect_as(DATABASE, "mtm_admin")?;
-        holder.run("BEGIN; TABLE n FOR UPDATE")?;
-        let (committed, first) = Arena::both(
-            || writer.run("UPDATE n SET v = 1; UPDATE m SET v = 1"),
-            || {
-                let first = await_promise(reader).and_then(|()| {
-                    Ok(reader.one(
-                        "BEGIN; DECLARE reads CURSOR FOR SELECT read('TABLE ' || t) FROM unnest('{n, m, n}'::text[]) t;
-                         FETCH reads",
-                    )?)
-                });
-                holder.run("ROLLBACK")?;
-                first
-            },
-        );
-        committed?;
-        ensure!(reader.one("TABLE m")? == "1", "a new statement lacks the commit");
-        let found = [first?, reader.one("FETCH reads")?, reader.one("FETCH reads")?];
-        ensure!(found == ["0"; 3], "one snapshot shows {found:?}");
+        let ends: [&[&str]; 2] = [&["COMMIT"], &["PREPARE TRANSACTION 'x'", "COMMIT PREPARED 'x'"]];
+        for (end, old) in ends.into_iter().zip(["0", "1"]) {
+            holder.run("BEGIN; TABLE n FOR UPDATE")?;
+            writer.run("BEGIN; UPDATE n SET v = v + 1; UPDATE m SET v = v + 1")?;
+            let (committed, first) = Arena::both(
+                || end.iter().try_for_each(|sql| writer.run(sql).map(drop)),
+                || {
+                    let first = await_promise(reader).and_then(|()| {
+                        Ok(reader.one(
+                            "BEGIN; DECLARE reads CURSOR FOR SELECT read('TABLE ' || t) FROM unnest('{n, m, n}'::text[]) t;
+                             FETCH reads",
+                        )?)
+                    });
+                    holder.run("ROLLBACK")?;
+                    first
+                },
+            );
+            committed?;
+            ensure!(reader.one("TABLE m")? != old, "a new statement lacks the commit");
+            let found = [first?, reader.one("FETCH reads")?, reader.one("FETCH reads")?];
+            ensure!(found == [old; 3], "beside {end:?} one snapshot shows {found:?}");
+            reader.run("COMMIT")?;
+        }
         Ok(())
     })
 }

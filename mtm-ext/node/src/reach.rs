@@ -23,9 +23,10 @@ pub struct Reach {
 /// A value in a column, counted from 1. Equal values must give the same number; `None` may be any value.
 type Key = (i16, Option<u64>);
 
-/// The words and bits of a key in the filter.
-fn places((column, value): Key) -> [(usize, u64); 2] {
-    let column = u64::from(column.cast_unsigned()) << 1 | u64::from(value.is_some());
+/// The words and bits in the filter of a key in a [`Reach::table`].
+fn places(table: u64, (column, value): Key) -> [(usize, u64); 2] {
+    let column = u64::from(table.trailing_zeros()) << 16 | u64::from(column.cast_unsigned());
+    let column = column << 1 | u64::from(value.is_some());
     let mixed = (value.unwrap_or(0) ^ column.wrapping_mul(SPREAD)).wrapping_mul(SPREAD);
     let mixed = (mixed ^ mixed >> 32).wrapping_mul(SPREAD);
     [mixed, mixed << 10].map(|bits| ((bits >> 54) as usize % KEY_WORDS, 1 << (bits >> 58)))
@@ -63,8 +64,9 @@ impl Reach {
 
     /// Adds a version of a row, by all its values that a [`Condition`] can name. No condition finds a null.
     pub fn add_row(&mut self, table: u32, keys: impl IntoIterator<Item = Key>) {
-        self.by_key |= Self::table(table);
-        for (word, bit) in keys.into_iter().flat_map(places) {
+        let table = Self::table(table);
+        self.by_key |= table;
+        for (word, bit) in keys.into_iter().flat_map(|key| places(table, key)) {
             self.keys[word] |= bit;
         }
     }
@@ -75,8 +77,9 @@ impl Reach {
         self.keys == [u64::MAX; KEY_WORDS]
     }
 
-    fn may_fulfil(&self, Condition { column, values }: &Condition) -> bool {
-        let has = |key| places(key).into_iter().all(|(word, bit)| self.keys[word] & bit != 0);
+    fn may_fulfil(&self, table: u64, Condition { column, values }: &Condition) -> bool {
+        let has =
+            |key| places(table, key).into_iter().all(|(word, bit)| self.keys[word] & bit != 0);
         has((*column, None)) || values.iter().any(|value| has((*column, Some(*value))))
     }
 }
@@ -136,7 +139,7 @@ impl Reads {
             || self.lookups.iter().any(|(table, conditions)| {
                 table & changed.whole != 0
                     || table & changed.by_key != 0
-                        && conditions.iter().all(|one| changed.may_fulfil(one))
+                        && conditions.iter().all(|one| changed.may_fulfil(*table, one))
             })
     }
 }
@@ -212,7 +215,9 @@ mod tests {
         };
         assert!(met(changed([[1]])) < 3);
         assert!(met(changed((0..20).map(|n| [n, n + 100, n + 200]))) < 30);
-        assert!(!lookup(8, &[(1, vec![1])]).meet(&changed([[1]])));
+        let mut two_tables = changed([[1]]);
+        two_tables.add_row(8, [(1, Some(2))]);
+        assert!(!lookup(8, &[(1, vec![1])]).meet(&two_tables));
         assert!(!lookup(7, &[(1, vec![1]), (2, vec![1])]).meet(&changed([[1, 2]])));
     }
 }

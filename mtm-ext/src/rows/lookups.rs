@@ -45,13 +45,12 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Reads {
     // SAFETY: the caller's promise; the tags say what the nodes are, and they name places in the range table.
     unsafe {
         let statement = &*query.plannedstmt;
+        if !waits_for_locks(query) {
+            return named_by(statement);
+        }
         // Each entry has one scan at most. Those that are left in the end may be read in any way.
         let mut left: SmallVec<[Option<u32>; 4]> =
             cells(statement.rtable).map(|cell| users_table(&*cell.ptr_value.cast())).collect();
-        if !waits_for_locks(query) {
-            let tables = left.into_iter().flatten().fold(0, |all, one| all | Reach::table(one));
-            return Reads::with_locks(tables);
-        }
         let mut reads = Reads::NO_ROWS;
         for plan in nodes(plans(statement.subplans).chain([statement.planTree])) {
             if let Some(place) = inserted_into(plan) {
@@ -65,6 +64,17 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Reads {
         left.into_iter().flatten().for_each(|table| reads.add_scan(table, Vec::new()));
         reads
     }
+}
+
+/// All rows of the tables that a plan names, and their locks.
+///
+/// # Safety
+/// It is about to run.
+pub(crate) unsafe fn named_by(statement: &pg_sys::PlannedStmt) -> Reads {
+    // SAFETY: the caller's promise; the list holds what it is said to.
+    let tables =
+        unsafe { cells(statement.rtable).filter_map(|cell| users_table(&*cell.ptr_value.cast())) };
+    Reads::with_locks(tables.fold(0, |all, one| all | Reach::table(one)))
 }
 
 /// Whether a plan names anything but catalogs. Only schema changes change these, and their clients are told when all nodes
@@ -173,10 +183,12 @@ unsafe fn conditions(
             _ => {
                 // They are checked in this order, and another kind could fail for a row with other keys.
                 let mut all: Vec<_> = of((*plan).qual).map_while(|one| one).collect();
-                let relation = pg_sys::table_open(table, pg_sys::NoLock as i32);
-                let key = keys::primary(relation);
-                pg_sys::table_close(relation, pg_sys::NoLock as i32);
-                all.retain(|one| key.contains(&one.column));
+                if !all.is_empty() {
+                    let relation = pg_sys::table_open(table, pg_sys::NoLock as i32);
+                    let key = keys::primary(relation);
+                    pg_sys::table_close(relation, pg_sys::NoLock as i32);
+                    all.retain(|one| key.contains(&one.column));
+                }
                 all
             }
         }

@@ -248,7 +248,7 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
             _ if keeps => Some(Reads::ALL),
             NodeTag::T_CopyStmt => {
                 let copy = &*statement.cast::<pg_sys::CopyStmt>();
-                match copy.is_from {
+                match copy.is_from && !has_short_lock_timeout() {
                     true => (!copy.relation.is_null() && calls_functions(look_up(copy.relation)))
                         .then_some(Reads::NO_ROWS),
                     false => Some(Reads::ALL),
@@ -544,10 +544,16 @@ unsafe fn read_by(query: &pg_sys::QueryDesc) -> Option<Reads> {
             return None;
         }
         let locks = !plan.resultRelations.is_null() || !plan.rowMarks.is_null();
-        let needs_all = locks && has_short_lock_timeout()
+        let is_impatient = locks && has_short_lock_timeout();
+        // No plan names the partitions into which its rows go.
+        let needs_all = is_impatient && written_relations(plan).any(is_partitioned)
             || DIRECT.get() == statement_hooks::transaction()
                 && (calls || written_relations(plan).any(calls_functions));
-        Some(if needs_all { Reads::ALL } else { lookups::read_by(query) })
+        Some(match (needs_all, is_impatient) {
+            (true, _) => Reads::ALL,
+            (false, true) => lookups::named_by(plan),
+            (false, false) => lookups::read_by(query),
+        })
     }
 }
 
@@ -588,6 +594,10 @@ unsafe fn shares_its_snapshot(desc: *const pg_sys::QueryDesc) -> bool {
                 || clients.is_null()
                 || CStr::from_ptr(text) != CStr::from_ptr(clients))
     }
+}
+
+fn is_partitioned(table: pg_sys::Oid) -> bool {
+    catalog::class(table, |class| class.relkind as u8) == Some(pg_sys::RELKIND_PARTITIONED_TABLE)
 }
 
 /// Whether a table has rules, checks or triggers, or partitions that may have some.

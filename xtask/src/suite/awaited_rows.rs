@@ -55,7 +55,7 @@ fn waits_by_key(reader: &Session, sql: &str, changed: &[&str]) -> Result<()> {
 
 fn each_scan_waits_for_its_keys(a: &Arena) -> Result<()> {
     let tables = "CREATE TABLE n (tenant int, id serial, name varchar UNIQUE, owner bigint, note text, PRIMARY KEY (tenant, id));
-         CREATE INDEX ON n (owner); CREATE INDEX ON n (note);
+         CREATE INDEX ON n (owner); CREATE INDEX ON n (note); CREATE TABLE other (id int);
          CREATE TABLE p (id int PRIMARY KEY) PARTITION BY RANGE (id); CREATE TABLE p1 PARTITION OF p DEFAULT;
          INSERT INTO n SELECT 0, g, g, g, repeat('x', 9000) FROM generate_series(1, 4) g; SELECT setval('n_id_seq', 100)";
     let change =
@@ -101,6 +101,10 @@ fn each_scan_waits_for_its_keys(a: &Arena) -> Result<()> {
                 }
             }
             passes(reader, "INSERT INTO n VALUES (0)")?;
+            let impatiently = |sql| format!("SET LOCAL lock_timeout = 1; {sql}");
+            passes(reader, &impatiently("INSERT INTO other VALUES (1)"))?;
+            waits(reader, &impatiently("INSERT INTO p VALUES (1)"))?;
+            waits(reader, &impatiently("COPY p FROM PROGRAM 'echo 1'"))?;
             let upsert =
                 "INSERT INTO n VALUES (0, #) ON CONFLICT (tenant, id) DO UPDATE SET owner = 9";
             waits_by_key(reader, upsert, &["1", "6"])

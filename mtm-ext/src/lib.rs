@@ -64,7 +64,6 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     sleep_for_row: hook::row_locks::sleep,
     preclaim_rows: hook::row_locks::preclaim,
     drop_preclaims: hook::row_locks::drop_preclaims,
-    lower_row: hook::row_locks::lower,
     only_hold_rows: hook::row_locks::only_hold,
     rows_waited_for: hook::row_locks::are_waited_for,
     part_begins: hook::row_locks::part_begins,

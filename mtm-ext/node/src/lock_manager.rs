@@ -531,22 +531,6 @@ impl LockManager<'_> {
         self.release(at, u32::MAX, answer);
     }
 
-    /// The same of one of these rows, which it needs for this purpose only. A check keeps nobody waiting.
-    pub fn lower_row(
-        &mut self,
-        at: usize,
-        had: u32,
-        (row, purpose): (Row, Purpose),
-        answer: impl FnMut(NodeId, LockMessage),
-    ) {
-        self.change_since(at, had, |lock| {
-            if lock.row == row {
-                lock.lower(purpose);
-            }
-        });
-        self.release(at, u32::MAX, answer);
-    }
-
     fn answer_waiting(&mut self, mut answer: impl FnMut(NodeId, LockMessage)) {
         for at in 0..self.shared.waiting_end() {
             let Some(waiting @ Waiting { request, .. }) = self.shared.waiting[at] else { continue };

@@ -1105,6 +1105,18 @@ fn preclaims_lapse_when_their_statement_stands_still() {
 }
 
 #[test]
+fn a_preclaim_that_is_used_can_be_given_back_alone() {
+    let mut world = World::new(1, 2, 1, false);
+    assert!((1..=3).all(|key| world.updates(0, 0, key).is_some()));
+    world.manager(0).preclaim(0, 0, Instant(1));
+    assert_eq!(world.updates(0, 0, 1), Some(Wish::Has));
+    let had = world.manager(0).count(0);
+    assert_eq!(world.updates(0, 0, 2), Some(Wish::Has));
+    world.manager(0).release(0, had, |_, _| {});
+    assert_eq!([1, 2, 3].map(|key| world.updates(1, 0, key).is_some()), [false, true, false]);
+}
+
+#[test]
 fn nobody_waits_for_a_row_that_nobody_has() {
     for seed in 0..300 {
         let mut world = World::new(seed, 2 + seed as usize % 3, 60, false);

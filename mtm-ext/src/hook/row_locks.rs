@@ -275,11 +275,6 @@ pub fn drop_preclaims() {
     }
 }
 
-/// See [`LockManager::lower_row`].
-pub fn lower(had: u32, row: Row, purpose: Purpose) {
-    answering(|locks, me, answer| locks.lower_row(me, had, (row, purpose), answer));
-}
-
 /// This session waits in its server for the row that it has locked since it `had` so many. Whether it still has that.
 pub fn sleep(had: u32, firm_us: u64, wait: &mut dyn FnMut()) -> bool {
     let me = proc::my_procno() as usize;

@@ -255,24 +255,15 @@ unsafe extern "C-unwind" fn advance(plan: *mut pg_sys::PlanState) -> Execute {
     let known = with_watched(plan, |watched| {
         let is_ahead = watched.ahead.as_ref().is_some_and(ReadAhead::is_due);
         let next = if is_ahead { next_ahead } else { watched.next };
-        let claimed = watched.ahead.as_ref().map(|ahead| ahead.had);
         watched.ahead.take_if(|_| !is_ahead);
-        (next, watched.taker, claimed, core::mem::take(&mut watched.offered))
+        (next, watched.taker, core::mem::take(&mut watched.offered))
     });
-    let (next, taker, claimed, offered) = known.expect("a plan is watched as long as it is there");
+    let (next, taker, offered) = known.expect("a plan is watched as long as it is there");
     // SAFETY: the plan runs.
     for row in offered.iter().filter(|row| row.progress == unsafe { progress(plan) }) {
         // SAFETY: it has read these rows.
         let used = unsafe {
-            with_reader(plan, row.relation, |reader| {
-                let used = reader.own_use(row.place, row.strength);
-                if let Some(had) = claimed.filter(|_| used != Some(Purpose::Change))
-                    && let Some(name) = reader.name(row.place)
-                {
-                    (callbacks().lower_row)(had, name, used.unwrap_or(Purpose::Check));
-                }
-                used
-            })
+            with_reader(plan, row.relation, |reader| reader.own_use(row.place, row.strength))
         };
         match used {
             None => {

@@ -67,8 +67,6 @@ pub struct Callbacks {
     pub preclaim_rows: fn(u32),
     /// It comes to no more of them.
     pub drop_preclaims: fn(),
-    /// It needs one of these for this purpose only.
-    pub lower_row: fn(u32, Row, Purpose),
     /// It does not use these during a wait, in which other nodes may get them after so many microseconds. Whether it still
     /// has them.
     pub sleep_for_row: fn(u32, u64, &mut dyn FnMut()) -> bool,

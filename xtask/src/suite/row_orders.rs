@@ -14,6 +14,7 @@ checks!("row_orders":
     errors_keep_their_fields,
     who_waits_midway_leaves_later_rows_free,
     a_row_that_no_longer_matches_is_only_held,
+    a_new_key_stays_locked_where_its_old_row_has_gone,
 );
 
 /// Both wait for the same transaction, and begin at different ends when it is over.
@@ -129,6 +130,18 @@ fn a_row_that_no_longer_matches_is_only_held(a: &Arena) -> Result<()> {
     two.run(&insert(1))?;
     fails(&two, &insert(2), "55P03")?;
     fails(&two, "SELECT FROM ro_passed WHERE id = 1 FOR SHARE NOWAIT", "55P03")
+}
+
+fn a_new_key_stays_locked_where_its_old_row_has_gone(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE ro_gone(id int PRIMARY KEY); INSERT INTO ro_gone VALUES (2), (1)")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    two.run("BEGIN; DELETE FROM ro_gone WHERE id = 1")?;
+    while_waits(a, 1, &one, "BEGIN; UPDATE ro_gone SET id = id - 1", || {
+        Ok(two.run("COMMIT").map(drop)?)
+    })??;
+    let insert = "BEGIN; INSERT INTO ro_gone VALUES (1) ON CONFLICT DO NOTHING";
+    while_waits(a, 2, &two, insert, || Ok(one.run("COMMIT").map(drop)?))??;
+    Ok(two.run("COMMIT").map(drop)?)
 }
 
 fn errors_keep_their_fields(a: &Arena) -> Result<()> {

@@ -3,7 +3,7 @@
 //! On one server that row would be free, so nobody must wait for it in a circle. All of a transaction's lapse when it stands
 //! still, and it asks again for each row.
 
-use super::{LockManager, LockMessage, Preclaims, Purpose, Request, Row};
+use super::{Lock, LockManager, LockMessage, Preclaims, Purpose, Request, Row};
 use mtm_core::{Instant, NodeId};
 
 /// Who has come to no further one for so long stands still, in microseconds.
@@ -25,15 +25,29 @@ impl LockManager<'_> {
         }
     }
 
-    /// It has come to this row.
+    /// It has come to this row. Its lock becomes its newest, as if it were taken now: only those can be given back or passed.
     pub(super) fn redeem(&mut self, at: usize, row: Row, now: Instant) {
-        let Some(mut preclaims) = self.places[at].preclaims else { return };
+        let Some(preclaims) = self.places[at].preclaims else { return };
+        let is_claimed = |lock: &Lock| lock.place as usize == at && lock.is_preclaim;
+        let claimed: Vec<Lock> = self.locks_on(row).copied().filter(is_claimed).collect();
+        if claimed.is_empty() {
+            return;
+        }
+        let had = self.count(at);
+        for lock in &claimed {
+            self.take(at, lock.row, lock.strength, lock.purpose);
+        }
+        let had_room = (self.count(at) - had) as usize == claimed.len();
         self.change_on(row, |lock| {
-            if lock.place as usize == at && core::mem::take(&mut lock.is_preclaim) {
-                preclaims.lapse_at = now.plus_us(STANDS_STILL_US);
+            if is_claimed(lock) {
+                lock.is_preclaim = false;
+                if had_room {
+                    lock.lower(Purpose::Check);
+                }
             }
         });
-        self.places[at].preclaims = Some(preclaims);
+        let lapse_at = now.plus_us(STANDS_STILL_US);
+        self.places[at].preclaims = Some(Preclaims { lapse_at, ..preclaims });
     }
 
     /// Ends those of processes that stand still in the way of this request. Whether there were any.

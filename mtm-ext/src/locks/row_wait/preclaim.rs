@@ -30,11 +30,12 @@ pub(super) struct Coming {
 /// Lends the reader of a table.
 pub(super) type Readers<'a> = &'a dyn Fn(pg_sys::Relation, &mut dyn FnMut(&Reader));
 
-/// Gets all these rows, which are in the order of the plan, or none. The transaction `had` so many before.
+/// Gets all these rows, which are in the order of the plan, or none.
 ///
 /// # Safety
 /// The readers' query has read them.
-pub(super) unsafe fn lock_all(rows: &[Coming], had: u32, readers: Readers<'_>) {
+pub(super) unsafe fn lock_all(rows: &[Coming], readers: Readers<'_>) {
+    let had = (callbacks().rows_locked)();
     // SAFETY: the caller's promise.
     let name = |at: usize| unsafe { rows[at].name(readers) };
     // SAFETY: the same.

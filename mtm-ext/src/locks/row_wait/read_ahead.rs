@@ -22,8 +22,6 @@ pub(super) struct ReadAhead {
     slot: *mut TupleTableSlot,
     /// The plan has no more. It would begin anew if it were asked again.
     is_complete: bool,
-    /// How many rows were locked before these.
-    pub(super) had: u32,
 }
 
 /// Whether nobody can tell that a plan is read ahead, except by the order of errors.
@@ -150,9 +148,8 @@ impl ReadAhead {
                 rows.push_back(copy);
                 rows.len() < MOST_ROWS && bytes < MOST_BYTES
             });
-            let had = (callbacks().rows_locked)();
-            preclaim::lock_all(&coming, had, readers);
-            Some(Self { rows, slot, is_complete, had })
+            preclaim::lock_all(&coming, readers);
+            Some(Self { rows, slot, is_complete })
         }
     }
 

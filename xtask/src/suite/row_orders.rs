@@ -22,11 +22,13 @@ fn equal_statements_take_turns(a: &Arena) -> Result<()> {
     a.run(
         1,
         "CREATE TABLE ro_keyed(id int PRIMARY KEY, v int, u int UNIQUE); CREATE TABLE ro_keyless(LIKE ro_keyed);
+         CREATE TABLE ro_near(LIKE ro_keyed, PRIMARY KEY (id), UNIQUE (v, u));
          CREATE TABLE ro_parted(LIKE ro_keyed, PRIMARY KEY (id)) PARTITION BY LIST (id);
          CREATE TABLE ro_part PARTITION OF ro_parted DEFAULT; CREATE TABLE ro_empty PARTITION OF ro_parted FOR VALUES IN (0)",
     )?;
-    let (one, two, holder) = (a.on(1)?, a.on(2)?, a.on(3)?);
-    for table in ["ro_keyed", "ro_keyless", "ro_parted"] {
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    for (table, holder) in [("ro_keyed", 3), ("ro_keyless", 3), ("ro_parted", 3), ("ro_near", 1)] {
+        let holder = a.on(holder)?;
         // Each node stores its own row first.
         one.run(&format!("BEGIN; INSERT INTO {table} VALUES (1, 0)"))?;
         two.run(&format!("INSERT INTO {table} VALUES (2, 0)"))?;

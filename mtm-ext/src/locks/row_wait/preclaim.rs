@@ -2,15 +2,18 @@
 //!
 //! Rows lie in another order on each node, so equal statements that took them as they come would deadlock.
 
+use super::turns;
 use super::versions::Reader;
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::{proc, timeouts};
 use crate::transaction::statement_hooks;
 use mtm_node::lock_manager::{Purpose, Row, Strength};
-use pgrx::pg_sys::{self, ItemPointerData};
+use pgrx::pg_sys::{self, ItemPointerData, TransactionId, XLTW_Oper};
 
 /// So often a statement begins anew, before it takes its rows as they come.
 const ROUNDS: u64 = 8;
+/// And so often after a long wait for its first row, which all rivals begin and end together.
+const LONG_WAITS: u64 = 64;
 /// For so long it waits while it has none of them, in microseconds: enough for a rival to get all of his.
 const UNBURDENED_US: u64 = 100_000;
 /// And while it has some, which the holder may want next: enough for a rival to step back.
@@ -33,20 +36,25 @@ pub(super) type Readers<'a> = &'a dyn Fn(pg_sys::Relation, &mut dyn FnMut(&Reade
 /// Gets all these rows, which are in the order of the plan, or none.
 ///
 /// # Safety
-/// The readers' query has read them.
+/// The readers' query has read them. Within [`crate::pg::whole_errors::pass`].
 pub(super) unsafe fn lock_all(rows: &[Coming], readers: Readers<'_>) {
     let had = (callbacks().rows_locked)();
     // SAFETY: the caller's promise.
     let name = |at: usize| unsafe { rows[at].name(readers) };
     // SAFETY: the same.
     let lock = |at: usize, policy| unsafe { rows[at].lock(readers, policy) };
-    let mut order: Vec<_> =
-        (0..rows.len()).filter_map(|at| name(at).map(|row| (row.table, row.key, at))).collect();
-    order.sort_unstable();
-    let order: Vec<usize> = order.into_iter().map(|(.., at)| at).collect();
+    // Rows without a key get other names while it waits.
+    let by_name = || {
+        let mut order: Vec<_> =
+            (0..rows.len()).filter_map(|at| name(at).map(|row| (row.table, row.key, at))).collect();
+        order.sort_unstable();
+        order.into_iter().map(|(.., at)| at).collect::<Vec<_>>()
+    };
+    let mut order = by_name();
     let (&[mut awaited, _, ..], Some(&first)) = (&order[..], order.iter().min()) else { return };
     let step_back = || (callbacks().free_rows)(had);
-    for _ in 0..ROUNDS {
+    let (mut rounds, mut long_waits) = (0, 0);
+    while rounds < ROUNDS && long_waits < LONG_WAITS {
         // The statement is going to fail, and waits for no row behind that one.
         if statement_hooks::keeps_its_snapshot() && (0..rows.len()).any(|at| name(at).is_none()) {
             return;
@@ -54,12 +62,20 @@ pub(super) unsafe fn lock_all(rows: &[Coming], readers: Readers<'_>) {
         if lock(awaited, briefly(UNBURDENED_US)).is_err() {
             step_back();
             // It may take long. That is for the row at which one server would wait, with those that it would have.
-            if lock(first, Policy::Ask) != Err(Held::Elsewhere)
-                || lock(first, Policy::Wait).is_err()
-            {
-                return step_back();
+            let waited = match lock(first, Policy::Ask) {
+                Ok(()) => return step_back(),
+                Err(Held::Elsewhere) => lock(first, Policy::Wait),
+                here => here,
+            };
+            (awaited, long_waits) = (first, long_waits + 1);
+            if let Err(Held::Here(holder)) = waited {
+                step_back();
+                // SAFETY: the caller's promise.
+                unsafe { rows[first].await_holder(holder) };
+                continue;
             }
-            awaited = first;
+        } else {
+            rounds += 1;
         }
         // Of two rivals only the one steps back who wants an earlier row than he has.
         let mut policy = Policy::Ask;
@@ -72,6 +88,7 @@ pub(super) unsafe fn lock_all(rows: &[Coming], readers: Readers<'_>) {
         let Some(busy) = busy else { return (callbacks().preclaim_rows)(had) };
         step_back();
         awaited = *busy;
+        order = by_name();
     }
 }
 
@@ -83,7 +100,7 @@ fn briefly(most_us: u64) -> Policy {
 /// Where another transaction has a row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Held {
-    Here,
+    Here(TransactionId),
     Elsewhere,
 }
 
@@ -114,41 +131,65 @@ impl Coming {
     /// As [`lock_all`].
     unsafe fn lock(self, readers: Readers<'_>, policy: Policy) -> Result<(), Held> {
         // SAFETY: the caller's promise.
-        let Some(name) = (unsafe { self.name(readers) }) else { return Ok(()) };
-        let (had, mut outcome) = ((callbacks().rows_locked)(), Ok(()));
-        // SAFETY: the same.
-        readers(self.table, &mut |reader| unsafe {
-            let is_lost = || reader.is_lost(self.place, self.strength);
-            let how = (self.strength, self.purpose);
-            if (callbacks().lock_row_unless)(name, how, policy, &is_lost) == Got::Busy {
-                outcome = Err(Held::Elsewhere);
-            } else if !self.becomes_free(reader, policy) {
-                outcome = Err(Held::Here);
-            } else if is_lost() || reader.committed(self.place).is_some_and(|(_, now)| now != name)
-            {
-                (callbacks().free_rows)(had);
+        let current = || unsafe { self.name(readers) };
+        let mut wanted = current();
+        while let Some(name) = wanted {
+            let (had, mut outcome) = ((callbacks().rows_locked)(), None);
+            // SAFETY: the same.
+            readers(self.table, &mut |reader| unsafe {
+                let is_lost = || reader.is_lost(self.place, self.strength);
+                let how = (self.strength, self.purpose);
+                if (callbacks().lock_row_unless)(name, how, policy, &is_lost) == Got::Busy {
+                    outcome = Some(Err(Held::Elsewhere));
+                } else if let Some(holder) = self.lasting_holder(reader, policy) {
+                    outcome = Some(Err(Held::Here(holder)));
+                } else if !is_lost()
+                    && reader.committed(self.place).is_none_or(|(_, now)| now == name)
+                {
+                    outcome = Some(Ok(()));
+                }
+            });
+            if let Some(outcome) = outcome {
+                return outcome;
             }
-        });
-        outcome
+            (callbacks().free_rows)(had);
+            proc::check_interrupts();
+            wanted = current().filter(|now| *now != name);
+        }
+        Ok(())
     }
 
-    /// Whether nobody on this node has it after a moment. Mostly that is who commits another node's transaction here.
+    /// Waits for a transaction of this node as the server would, but does not take the row.
+    ///
+    /// # Safety
+    /// As [`lock_all`].
+    unsafe fn await_holder(self, holder: TransactionId) {
+        let operation = match (self.purpose, self.strength) {
+            (Purpose::Change, Strength::Update) => XLTW_Oper::XLTW_Delete,
+            (Purpose::Change, _) => XLTW_Oper::XLTW_Update,
+            _ => XLTW_Oper::XLTW_Lock,
+        };
+        // SAFETY: the caller's promise.
+        unsafe { turns::await_holder(holder, self.table, self.place, operation) };
+    }
+
+    /// Who on this node still has it after a moment. Mostly that is who commits another node's transaction here.
     ///
     /// # Safety
     /// The reader's query has read it.
-    unsafe fn becomes_free(self, reader: &Reader, policy: Policy) -> bool {
+    unsafe fn lasting_holder(self, reader: &Reader, policy: Policy) -> Option<TransactionId> {
         let patience =
             if policy == Policy::Wait { briefly(UNBURDENED_US) } else { policy }.patience_us();
         let until = proc::now().plus_us(patience.unwrap_or(0));
         // SAFETY: the caller's promise.
         let holder = || unsafe { reader.holder(reader.committed(self.place)?.0, self.strength) };
-        while holder().is_some() {
+        loop {
+            let holder = holder()?;
             if proc::now() >= until {
-                return false;
+                return Some(holder);
             }
             proc::wait(None, Some(LOOK_US));
             proc::check_interrupts();
         }
-        true
     }
 }

@@ -33,6 +33,22 @@ mod server {
     }
 }
 
+/// Waits for the end of a transaction that has a row. Errors name that in their context.
+///
+/// # Safety
+/// The table is open. Within [`whole_errors::pass`].
+pub(super) unsafe fn await_holder(
+    holder: pg_sys::TransactionId,
+    table: pg_sys::Relation,
+    mut place: ItemPointerData,
+    operation: XLTW_Oper::Type,
+) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        whole_errors::call(|| server::XactLockTableWait(holder, table, &raw mut place, operation))
+    };
+}
+
 /// What a statement is about to do with a row, for which it waits if it has to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Claim {
@@ -119,14 +135,7 @@ impl Claim {
                             is_queued = true;
                         }
                         while let Some(holder) = reader.holder(place, strength) {
-                            whole_errors::call(|| {
-                                server::XactLockTableWait(
-                                    holder,
-                                    table,
-                                    &raw mut place,
-                                    self.operation,
-                                )
-                            });
+                            await_holder(holder, table, place, self.operation);
                         }
                     });
                     if !keeps_it {

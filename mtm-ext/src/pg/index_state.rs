@@ -13,6 +13,8 @@ pub struct IndexState {
     pub live: bool,
     /// It is to refuse duplicates.
     pub is_unique: bool,
+    /// How many columns of its key may have nulls, for all that it knows.
+    pub nullable_columns: usize,
     /// It has rows of its own, and not only parts.
     pub is_plain: bool,
 }
@@ -30,9 +32,10 @@ impl IndexState {
             let form = &*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_index>();
             let (valid, ready, live) = (form.indisvalid, form.indisready, form.indislive);
             let is_unique = form.indisunique;
+            let nullable_columns = if form.indisprimary { 0 } else { form.indnkeyatts as usize };
             pg_sys::ReleaseSysCache(row);
             let is_plain = pg_sys::get_rel_relkind(index) as u8 == pg_sys::RELKIND_INDEX;
-            Some(Self { valid, ready, live, is_unique, is_plain })
+            Some(Self { valid, ready, live, is_unique, nullable_columns, is_plain })
         }
     }
 }

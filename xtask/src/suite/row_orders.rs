@@ -40,6 +40,8 @@ fn equal_statements_take_turns(a: &Arena) -> Result<()> {
             ),
             format!("SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off;
                  UPDATE {table} SET v = 1 WHERE u IS NULL AND v = 0"),
+            format!("SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off;
+                 UPDATE {table} SET v = 1 WHERE v = 0"),
             format!("DELETE FROM {table} USING generate_series(0, 0) g WHERE v = g"),
         ] {
             let whole = format!("BEGIN; {sql}; ROLLBACK");

@@ -71,9 +71,11 @@ unsafe fn goes_by_places(plan: *mut pg_sys::Plan) -> bool {
             }
             _ => return false,
         };
-        // Nulls are not unique.
+        // Nulls are not unique: those that are asked for, or in a column without a condition.
         cells(conditions).any(|cell| tag(cell.ptr_value) == NodeTag::T_NullTest)
-            || IndexState::of(index).is_some_and(|index| !index.is_unique)
+            || IndexState::of(index).is_some_and(|index| {
+                !index.is_unique || cells(conditions).count() < index.nullable_columns
+            })
     }
 }
 

@@ -98,12 +98,18 @@ fn reading_ahead_changes_no_result(a: &Arena) -> Result<()> {
         ensure!(flat(&one.run(&sql)?) == expected.join(";"), "{sql}");
         one.run("ROLLBACK")?;
     }
-    let passed_on = one.run(
-        "BEGIN; SET LOCAL ro.last = 0; UPDATE ro_ahead SET v = current_setting('ro.last') WHERE id < 3
-         RETURNING v, set_config('ro.last', id::text, true)",
-    )?;
-    ensure!(flat(&passed_on) == "0,1;1,2", "{}", flat(&passed_on));
-    one.run("ROLLBACK")?;
+    let (update, pass_on) = (
+        "UPDATE ro_ahead SET v = current_setting('ro.last') WHERE id < 3",
+        "v, set_config('ro.last', id::text, true)",
+    );
+    for sql in [
+        format!("{update} RETURNING {pass_on}"),
+        format!("WITH changed AS ({update} RETURNING *) SELECT {pass_on} FROM changed"),
+    ] {
+        let passed_on = flat(&one.run(&format!("BEGIN; SET LOCAL ro.last = 0; {sql}"))?);
+        ensure!(passed_on == "0,1;1,2", "{sql}: {passed_on}");
+        one.run("ROLLBACK")?;
+    }
     fails(&one, "UPDATE ro_ahead SET v = 1 / (id - 3)", "22012")?;
     // These take one row.
     let all = "FROM ro_ahead WHERE id < 9 FOR UPDATE";

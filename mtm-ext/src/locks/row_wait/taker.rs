@@ -4,6 +4,7 @@ use super::marked_rows;
 use super::preclaim::Coming;
 use super::row_names::hidden;
 use crate::locks::shared_rows;
+use crate::pg::plan_tree;
 use mtm_node::lock_manager::{Purpose, Strength};
 use pgrx::pg_sys::{self, CmdType, Oid, TupleTableSlot};
 
@@ -18,7 +19,7 @@ pub(super) enum Taker {
 }
 
 impl Taker {
-    /// Whether it fires triggers or calls volatile functions between two rows.
+    /// Whether it may fire triggers or call volatile functions between two rows.
     ///
     /// # Safety
     /// Its query runs.
@@ -33,9 +34,17 @@ impl Taker {
             let tables =
                 core::slice::from_raw_parts((*state).resultRelInfo, (*state).mt_nrels as usize);
             let mut triggers = tables.iter().filter_map(|table| table.ri_TrigDesc.as_ref());
-            triggers.any(|all| {
-                if deletes { all.trig_delete_before_row } else { all.trig_update_before_row }
-            }) || pg_sys::contain_volatile_functions(plan.returningLists.cast())
+            let top = (*(*(*state).ps.state).es_plannedstmt).planTree;
+            // A row that moves fires the triggers of its new partition.
+            plan.partColsUpdated
+                || triggers.any(|all| {
+                    if deletes { all.trig_delete_before_row } else { all.trig_update_before_row }
+                })
+                || pg_sys::contain_volatile_functions(plan.returningLists.cast())
+                // Within WITH, the query around it goes on with each row.
+                || plan_tree::nodes(core::iter::once(top))
+                    .flat_map(|node| [(*node).targetlist, (*node).qual])
+                    .any(|expressions| pg_sys::contain_volatile_functions(expressions.cast()))
         }
     }
 

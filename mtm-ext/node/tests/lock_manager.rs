@@ -1117,6 +1117,20 @@ fn a_preclaim_that_is_used_can_be_given_back_alone() {
 }
 
 #[test]
+fn a_statement_of_a_trigger_drops_only_its_own_preclaims() {
+    let mut world = World::new(1, 2, 1, false);
+    for key in [1, 2] {
+        let had = world.manager(0).count(0);
+        assert!(world.updates(0, 0, key).is_some());
+        world.manager(0).preclaim(0, had, Instant(1));
+    }
+    world.manager(0).drop_preclaims(0, 1, |_, _| {});
+    assert_eq!([1, 2].map(|key| world.updates(1, 0, key).is_some()), [false, true]);
+    world.manager(0).drop_preclaims(0, 0, |_, _| {});
+    assert!(world.updates(1, 0, 1).is_some());
+}
+
+#[test]
 fn nobody_waits_for_a_row_that_nobody_has() {
     for seed in 0..300 {
         let mut world = World::new(seed, 2 + seed as usize % 3, 60, false);

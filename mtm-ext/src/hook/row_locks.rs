@@ -155,7 +155,7 @@ impl Wait {
                 }
             };
             if is_taken {
-                drop_preclaims();
+                drop_preclaims(0);
             }
             let now = proc::now();
             // It is for waits for somebody's lock, not for answers.
@@ -269,9 +269,10 @@ pub fn preclaim(had: u32) {
 }
 
 /// See [`LockManager::drop_preclaims`].
-pub fn drop_preclaims() {
-    if PRECLAIMS.replace(false) {
-        answering(|locks, me, answer| locks.drop_preclaims(me, answer));
+pub fn drop_preclaims(had: u32) {
+    if PRECLAIMS.get() {
+        PRECLAIMS.set(had > 0);
+        answering(|locks, me, answer| locks.drop_preclaims(me, had, answer));
     }
 }
 

@@ -65,8 +65,8 @@ pub struct Callbacks {
     pub only_hold_rows: fn(u32),
     /// Its statement is yet to come to these, and locks each once more then.
     pub preclaim_rows: fn(u32),
-    /// It comes to no more of them.
-    pub drop_preclaims: fn(),
+    /// It comes to no more of these.
+    pub drop_preclaims: fn(u32),
     /// It does not use these during a wait, in which other nodes may get them after so many microseconds. Whether it still
     /// has them.
     pub sleep_for_row: fn(u32, u64, &mut dyn FnMut()) -> bool,

@@ -18,9 +18,9 @@ impl LockManager<'_> {
         self.places[at].preclaims = Some(Preclaims { had, lapse_at: now.plus_us(STANDS_STILL_US) });
     }
 
-    /// It has no more use for those that are left, or has to wait. `answer` sends what others have waited for.
-    pub fn drop_preclaims(&mut self, at: usize, answer: impl FnMut(NodeId, LockMessage)) {
-        if self.lapse(at) {
+    /// It has no more use for those that it has got since it `had` so many locks. `answer` sends what others have waited for.
+    pub fn drop_preclaims(&mut self, at: usize, had: u32, answer: impl FnMut(NodeId, LockMessage)) {
+        if self.lapse(at, had) {
             self.answer_waiting(answer);
         }
     }
@@ -58,15 +58,16 @@ impl LockManager<'_> {
             self.holders(request).filter(|lock| lock.is_preclaim).map(|lock| lock.place as usize);
         let owners: Vec<_> = owners.filter(stands_still).collect();
         for at in &owners {
-            self.lapse(*at);
+            self.lapse(*at, 0);
         }
         !owners.is_empty()
     }
 
     /// Whether it may have had some.
-    fn lapse(&mut self, at: usize) -> bool {
-        let Some(Preclaims { had, .. }) = self.places[at].preclaims.take() else { return false };
-        self.change_since(at, had, |lock| {
+    fn lapse(&mut self, at: usize, since: u32) -> bool {
+        let Some(Preclaims { had, .. }) = self.places[at].preclaims else { return false };
+        self.places[at].preclaims.take_if(|_| since <= had);
+        self.change_since(at, had.max(since), |lock| {
             if core::mem::take(&mut lock.is_preclaim) {
                 lock.lower(Purpose::Check);
             }

@@ -33,12 +33,11 @@ pub(super) struct Coming {
 /// Lends the reader of a table.
 pub(super) type Readers<'a> = &'a dyn Fn(pg_sys::Relation, &mut dyn FnMut(&Reader));
 
-/// Gets all these rows, which are in the order of the plan, or none.
+/// Gets all these rows, which are in the order of the plan, or none. The transaction `had` so many before.
 ///
 /// # Safety
 /// The readers' query has read them. Within [`crate::pg::whole_errors::pass`].
-pub(super) unsafe fn lock_all(rows: &[Coming], readers: Readers<'_>) {
-    let had = (callbacks().rows_locked)();
+pub(super) unsafe fn lock_all(rows: &[Coming], had: u32, readers: Readers<'_>) {
     // SAFETY: the caller's promise.
     let name = |at: usize| unsafe { rows[at].name(readers) };
     // SAFETY: the same.

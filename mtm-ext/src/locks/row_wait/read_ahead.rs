@@ -22,6 +22,8 @@ pub(super) struct ReadAhead {
     slot: *mut TupleTableSlot,
     /// The plan has no more. It would begin anew if it were asked again.
     is_complete: bool,
+    /// How many rows were locked before these: a trigger's statement leaves its caller's preclaims alone.
+    had: u32,
 }
 
 /// Whether nobody can tell that a plan is read ahead, except by the order of errors.
@@ -150,8 +152,9 @@ impl ReadAhead {
                 rows.push_back(copy);
                 rows.len() < MOST_ROWS && bytes < MOST_BYTES
             });
-            preclaim::lock_all(&coming, readers);
-            Some(Self { rows, slot, is_complete })
+            let had = (callbacks().rows_locked)();
+            preclaim::lock_all(&coming, had, readers);
+            Some(Self { rows, slot, is_complete, had })
         }
     }
 
@@ -166,7 +169,7 @@ impl ReadAhead {
     /// The query still runs.
     pub(super) unsafe fn pop(&mut self) -> *mut TupleTableSlot {
         let Some(row) = self.rows.pop_front() else {
-            (callbacks().drop_preclaims)();
+            (callbacks().drop_preclaims)(self.had);
             return core::ptr::null_mut();
         };
         // SAFETY: the caller's promise; the copy outlives its use in the slot.

@@ -14,6 +14,7 @@ checks!("unique_builds":
     duplicates_that_no_build_has_seen,
     equal_nulls_that_no_build_has_seen,
     rows_move_during_the_search,
+    cursors_of_the_search_end_with_it,
 );
 
 /// Whether a node has a session that builds an index for another one.
@@ -119,6 +120,19 @@ fn after_validation(a: &Arena, table: &str, create: &str, value: &str) -> Result
     has_failed(a, table, &ended)?;
     fails(&a.on(2)?, &format!("REINDEX INDEX CONCURRENTLY {table}_v"), "23505")?;
     a.run(3, &format!("DROP TABLE {table}")).map(drop)
+}
+
+fn cursors_of_the_search_end_with_it(a: &Arena) -> Result<()> {
+    let create = prepare(a, "ub_cursors")?.replace("abs", "ub_fetched");
+    a.run(
+        1,
+        "CREATE FUNCTION ub_fetched(v int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+           AS 'DECLARE c refcursor; BEGIN OPEN c FOR SELECT v; FETCH c INTO v; RETURN v; END'",
+    )?;
+    let writes = "INSERT INTO ub_cursors VALUES (101, 7); DELETE FROM ub_cursors WHERE id = 101";
+    behind_the_others(a, "ub_cursors", &create, writes)??;
+    a.expect(&state("ub_cursors", "indisvalid"), "t")?;
+    a.run(3, "DROP TABLE ub_cursors; DROP FUNCTION ub_fetched").map(drop)
 }
 
 /// Neither versions of one row are duplicates, nor nulls. The index's function stops the search at one row.

@@ -262,6 +262,8 @@ impl UnderWay {
             steps::await_writers(steps::table_of(index));
             self.peers.end_lenience();
             steps::enforce(index, None);
+            // SAFETY: the server has just done the same for this commit, before the index's functions could open cursors.
+            while unsafe { pg_sys::PreCommit_Portals(false) } {}
             lenience::forget();
             self.peers.wait_for(|| build_step(index));
         }

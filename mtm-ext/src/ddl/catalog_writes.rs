@@ -1,7 +1,7 @@
 //! The warning for who writes to a system catalog by a query or COPY. Such rows have this node's OIDs, and never travel.
 
 use super::{applying, session};
-use crate::pg::{spi, sqlrun};
+use crate::pg::{catalog, spi, sqlrun};
 use crate::report;
 use crate::transaction::statement_hooks;
 use pgrx::pg_sys::{self, Oid};
@@ -14,7 +14,9 @@ thread_local! {
 
 /// A statement is about to write to this relation.
 pub(crate) fn warn(relation: Oid) {
-    let is_catalog = (1..pg_sys::FirstUnpinnedObjectId).contains(&relation.to_u32());
+    // The pages of large objects travel, whoever writes them.
+    let is_catalog = (1..pg_sys::FirstUnpinnedObjectId).contains(&relation.to_u32())
+        && relation != catalog::PAGES;
     // Scripts and remote functions run on every node.
     if !is_catalog
         || !session::replicates()

@@ -130,6 +130,7 @@ fn direct_writes_get_a_warning(a: &Arena) -> Result<()> {
         ),
         (&client, "COPY pg_description FROM '/dev/null'", &["pg_description"]),
         (&client, &format!("EXPLAIN {update}"), &[]),
+        (&client, "UPDATE pg_largeobject SET data = data WHERE false", &[]),
         (&client, "UPDATE pg_settings SET setting = '5000' WHERE name = 'work_mem'", &[]),
         (
             &client,

@@ -127,15 +127,20 @@ unsafe fn revoke(role: Oid, object @ (class, oid): Object) {
             }
             return;
         }
-        let revoke = || {
-            pg_sys::RemoveRoleFromObjectACL(role, class, oid);
-            pg_sys::CommandCounterIncrement();
-        };
-        revoke();
+        pg_sys::RemoveRoleFromObjectACL(role, class, oid);
+        pg_sys::CommandCounterIncrement();
         // That was in the owner's name, and has left what others have granted.
-        let left = acl::read(class, oid).and_then(|acl| acl.items).unwrap_or_default();
-        for item in left.iter().filter(|item| item.ai_grantee == role) {
-            rights::acting_as(rights::User::confined(item.ai_grantor), revoke);
+        let mut left = acl::read(class, oid).and_then(|acl| acl.items).unwrap_or_default();
+        let is_its =
+            |item: &mut pg_sys::AclItem| [item.ai_grantee, item.ai_grantor].contains(&role);
+        if left.extract_if(.., is_its).count() > 0 {
+            acl::write(class, oid, Some(acl::array(&left)));
+        }
+        // Or on a column.
+        if class == pg_sys::RelationRelationId
+            && owned_objects::needing(role, false).contains(&object)
+        {
+            remove(object);
         }
     }
 }

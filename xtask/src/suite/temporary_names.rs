@@ -152,14 +152,22 @@ fn roles_go_despite_temporary_schemas(a: &Arena) -> Result<()> {
         Ok(())
     };
     give()?;
-    a.run(1, &format!("DROP ROLE {roles}"))?;
+    // A superuser revokes in the owner's name.
+    a.run(1, "ALTER ROLE tn_giver SUPERUSER")?;
+    a.run(1, &format!("DROP ROLE {roles}; ALTER ROLE tn_giver NOSUPERUSER"))?;
 
     give()?;
     // A crash leaves these behind.
     session
         .run("ALTER TABLE tn_left OWNER TO tn_owner; GRANT SELECT (v) ON tn_shown TO tn_user")?;
+    session.run(
+        "CREATE TEMP TABLE tn_passed(v text); GRANT SELECT (v) ON tn_passed TO tn_giver WITH GRANT OPTION;
+         SET ROLE tn_giver; GRANT SELECT (v) ON tn_passed TO tn_second; RESET ROLE",
+    )?;
     // A commit that is flushed, and all before it.
     a.run(3, "COMMENT ON ROLE tn_giver IS 'stays'")?;
+    // Or the session would see its server end, and tidy up.
+    a.cluster.node(3)?.freeze();
     a.cluster.node(3)?.kill()?;
     until("the roles are dropped without node 3", Duration::from_secs(40), || {
         Ok(a.run(1, &format!("DROP ROLE IF EXISTS {roles}")).ok())

@@ -3,7 +3,10 @@
 
 use super::temporary;
 use crate::pg::parse::{Quiet, bytes, c_text, elements, parse_one, tag};
+use crate::pg::rights;
+use crate::report;
 use mtm_node::sql::behind_column_type;
+use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag, ObjectType};
 use std::collections::BTreeMap;
 
@@ -68,6 +71,7 @@ unsafe fn collect(node: *mut pg_sys::Node, found: &mut BTreeMap<i32, Vec<u8>>) {
             NodeTag::T_CreateRangeStmt => {
                 options((*node.cast::<pg_sys::CreateRangeStmt>()).params, &["subtype"])
             }
+            NodeTag::T_CreateSchemaStmt => parts!(CreateSchemaStmt: schemaElts),
             NodeTag::T_CreateTransformStmt => parts!(CreateTransformStmt: fromsql, tosql),
             NodeTag::T_DefineStmt => {
                 let define = &*node.cast::<pg_sys::DefineStmt>();
@@ -103,7 +107,7 @@ unsafe fn options(list: *mut pg_sys::List, names: &[&str]) -> Vec<*mut pg_sys::N
     }
 }
 
-/// The name of the type, if it is given by a column of a temporary table.
+/// The name of the type, if it is given by a column of a temporary table. An ERROR if peers could not look it up.
 ///
 /// # Safety
 /// A node of the parser.
@@ -114,8 +118,26 @@ unsafe fn resolved(of: &pg_sys::TypeName) -> Option<Vec<u8>> {
             return None;
         }
         // The statement itself tells the client what it has found.
-        let _quiet = Quiet::begin();
+        let quiet = Quiet::begin();
         let found = pg_sys::LookupTypeNameOid(core::ptr::null_mut(), of, true);
-        (found != pg_sys::InvalidOid).then(|| bytes(pg_sys::format_type_be_qualified(found)))
+        drop(quiet);
+        if found == pg_sys::InvalidOid {
+            return None;
+        }
+        let address = pg_sys::ObjectAddress {
+            classId: pg_sys::TypeRelationId,
+            objectId: found,
+            objectSubId: 0,
+        };
+        let schema = pg_sys::get_object_namespace(&raw const address);
+        if !rights::may_use(schema) {
+            report::error(
+                PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+                "cannot replicate this %TYPE of a temporary table",
+                "Other nodes get the name of the type, and this role may not use its schema.",
+                "Use %TYPE of a permanent table, or grant USAGE on that schema.",
+            );
+        }
+        Some(bytes(pg_sys::format_type_be_qualified(found)))
     }
 }

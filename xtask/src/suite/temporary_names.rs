@@ -94,7 +94,12 @@ fn types_of_temporary_columns(a: &Arena) -> Result<()> {
     // Here it is only a way to write a string.
     session.run("CREATE AGGREGATE tn_join(text) (sfunc = textcat, stype = text, initcond = tn_model.id%TYPE)")?;
     a.expect("SELECT tn_join('!')", "tn_model.id%TYPE!")?;
+    let hidden = "CREATE SCHEMA tn_private; CREATE TYPE tn_private.kind AS ENUM (); CREATE ROLE tn_outsider;
+         CREATE TEMP TABLE tn_hidden(v tn_private.kind); CREATE SCHEMA AUTHORIZATION tn_outsider; SET ROLE tn_outsider;
+         CREATE FUNCTION tn_outsider.f(tn_hidden.v%TYPE) RETURNS int RETURN 1";
+    fails(&session, hidden, "0A000")?;
     for statement in [
+        "CREATE SCHEMA tn_granting GRANT ALL ON FUNCTION tn_table(tn_model.id%TYPE) TO PUBLIC",
         "COMMENT ON FUNCTION tn_table(tn_model.id%TYPE) IS 'tn_model.id%TYPE'",
         "REVOKE ALL ON FUNCTION tn_table(tn_model.id%TYPE) FROM PUBLIC",
         "ALTER FUNCTION tn_table(tn_model.id%TYPE) STABLE",

@@ -14,7 +14,7 @@ use pgrx::pg_sys::{self, Oid};
 pub(crate) unsafe fn replace_sequences(query: *mut pg_sys::Query) {
     // SAFETY: a range table is a list of entries.
     unsafe {
-        let mut entries = crate::transaction::statement_hooks::cells((*query).rtable);
+        let mut entries = parse::cells((*query).rtable);
         if entries.any(|cell| is_sequence(&*cell.ptr_value.cast())) {
             replace(query);
         }

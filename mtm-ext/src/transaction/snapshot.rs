@@ -12,7 +12,7 @@ use super::partial_snapshots::{self, Partial};
 use super::{statement_hooks, values_lists};
 use crate::guc;
 use crate::pg::callbacks::Postponed;
-use crate::pg::parse::{look_up, written_relations};
+use crate::pg::parse::{cells, look_up, written_relations};
 use crate::pg::{callbacks, catalog, next_hook, rights, shmem, sqlrun, timeouts};
 use crate::rows::lookups;
 use core::cell::{Cell, RefCell};
@@ -568,7 +568,7 @@ unsafe fn names_functions(plan: *const pg_sys::PlannedStmt) -> bool {
     let functions = pg_sys::SysCacheIdentifier::PROCOID as i32;
     // SAFETY: a plan that is about to run; its lists hold what they are said to.
     unsafe {
-        statement_hooks::cells((*plan).invalItems)
+        cells((*plan).invalItems)
             .any(|cell| (*cell.ptr_value.cast::<pg_sys::PlanInvalItem>()).cacheId == functions)
     }
 }

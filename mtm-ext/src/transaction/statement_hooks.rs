@@ -4,7 +4,7 @@ use super::{single_statement, snapshot, upserts};
 use crate::locks::advisory;
 use crate::pg::callbacks::{self, About};
 use crate::pg::compat::{self, Port};
-pub(crate) use crate::pg::parse::cells;
+use crate::pg::parse::cells;
 use crate::pg::session::{self, Login};
 use crate::pg::{next_hook, proc, rights, sys, timeouts, xact};
 use core::cell::Cell;

@@ -19,7 +19,7 @@ pub(super) unsafe fn call(query: &pg_sys::QueryDesc, is_wanted: fn(Oid) -> bool)
     let mut search = Search { is_wanted, domains: Vec::new() };
     // SAFETY: the caller's promise; the walkers get the search, which nobody else uses meanwhile.
     unsafe {
-        let entries = super::statement_hooks::cells((*query.plannedstmt).rtable);
+        let entries = crate::pg::parse::cells((*query.plannedstmt).rtable);
         let mut entries = entries.map(|cell| cell.ptr_value.cast::<pg_sys::RangeTblEntry>());
         if !entries.any(|entry| (*entry).rtekind == pg_sys::RTEKind::RTE_VALUES) {
             return false;

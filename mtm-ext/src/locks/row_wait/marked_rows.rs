@@ -7,6 +7,7 @@ use super::preclaim::Coming;
 use super::row_names::hidden;
 use crate::locks::shared_rows;
 use crate::pg::callbacks::{Got, Policy};
+use crate::pg::parse::cells;
 use crate::transaction::statement_hooks;
 use core::ffi::CStr;
 use mtm_node::lock_manager::{Purpose, Strength};
@@ -88,7 +89,7 @@ impl Marked {
     ) -> impl Iterator<Item = Self> {
         // SAFETY: the caller's promise; the list holds what it is said to.
         unsafe {
-            let marks = statement_hooks::cells((*state).lr_arowMarks);
+            let marks = cells((*state).lr_arowMarks);
             marks.filter_map(move |cell| Self::of(&*cell.ptr_value.cast(), slot))
         }
     }

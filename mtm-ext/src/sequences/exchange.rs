@@ -25,7 +25,7 @@ use mtm_node::told::Blocks;
 use pgrx::{PgSqlErrorCode, ereport, pg_sys};
 use std::collections::BTreeMap;
 
-/// How many values of the old definition peers may hand out while the change is on its way.
+/// How far peers may get by the old definition while the change is on its way: so many values, divided by the step.
 const SLACK: u32 = 100;
 
 /// Before ALTER SEQUENCE, or ALTER of an identity column, with these options: if it changes the

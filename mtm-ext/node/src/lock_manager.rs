@@ -426,7 +426,7 @@ impl LockManager<'_> {
     ) -> Wish {
         self.shared.active.insert(at);
         self.places[at].wanted = None;
-        self.redeem(at, row, now);
+        self.redeem(at, row, (strength, purpose), now);
         if self.has(at, row, purpose) >= Some(strength) {
             return Wish::Has;
         }
@@ -601,8 +601,9 @@ impl LockManager<'_> {
         };
         self.shared.table(row.table).stripes.close(ticket.node, closed);
         self.shared.active.iter().for_each(|at| self.places[at].loans.asked(&request));
-        let frees = self.pass_preclaims(&request, now) | self.pass_sleepers(&request, now);
-        let passed = self.let_pass(&request);
+        let mut passed = self.pass_preclaims(&request, now);
+        let frees = self.pass_sleepers(&request, now);
+        passed.extend(self.let_pass(&request));
         if self.is_taken(&request) {
             let held = self.held(&request);
             self.remember(Waiting { request, at: now, held });

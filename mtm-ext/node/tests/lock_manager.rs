@@ -68,7 +68,7 @@ struct World {
     singles: u64,
     /// How many of a hundred others have many rows.
     larges: u64,
-    /// How many of a hundred rows are preclaimed, and wanted again after a pause.
+    /// How many of a hundred rows are preclaimed, and wanted in any way after a pause.
     preclaims: u64,
     /// And how many are given back by a rollback to a savepoint, and wanted again.
     rollbacks: u64,
@@ -299,7 +299,10 @@ impl World {
         if yields && !sleeps && self.preclaims > 0 && self.rng.below(100) < self.preclaims {
             let (now, pause) = (self.now, self.rng.below(SUSPECT_US));
             self.manager(node).preclaim(at, had, Instant(now));
-            self.nodes[node].clients[at].doing = Doing::Works(now + pause);
+            let (_, strength) = self.draw();
+            let client = &mut self.nodes[node].clients[at];
+            client.wants.last_mut().unwrap().1 = strength;
+            client.doing = Doing::Works(now + pause);
             return;
         }
         if !self.blockers(node, at).is_empty() {
@@ -1114,6 +1117,36 @@ fn a_preclaim_that_is_used_can_be_given_back_alone() {
     assert_eq!(world.updates(0, 0, 2), Some(Wish::Has));
     world.manager(0).release(0, had, |_, _| {});
     assert_eq!([1, 2, 3].map(|key| world.updates(1, 0, key).is_some()), [false, true, false]);
+}
+
+#[test]
+fn another_strength_keeps_no_preclaim_from_lapsing() {
+    for strength in [Strength::KeyShare, Strength::Update] {
+        let (mut world, row) = (World::new(1, 2, 1, false), Row::new(7, 1));
+        let shares = world.want(1, 0, row, Strength::KeyShare);
+        assert!(world.gets(1, 0, shares) && world.updates(0, 0, 1).is_some());
+        world.manager(0).preclaim(0, 0, Instant(1));
+        let wish = world.want(0, 0, row, strength);
+        assert_eq!(world.gets(0, 0, wish), strength == Strength::KeyShare);
+        world.manager(0).drop_preclaims(0, 0, |_, _| {});
+        assert!(world.updates(1, 0, 1).is_some(), "{strength:?}");
+    }
+}
+
+#[test]
+fn who_has_a_preclaim_gets_a_stronger_lock_first_until_it_lapses() {
+    for lapses in [false, true] {
+        let mut world = World::new(1, 2, 1, false);
+        assert!(world.updates(1, 1, 2).is_some() && world.updates(0, 0, 1).is_some());
+        world.manager(0).preclaim(0, 0, Instant(1));
+        assert_eq!(world.updates(1, 0, 1), None);
+        assert!(matches!(world.want(0, 0, Row::new(7, 1), Strength::Update), Wish::Asks(..)));
+        if lapses {
+            world.manager(0).drop_preclaims(0, 0, |_, _| {});
+        }
+        let wish = Wish::Asks(world.manager(0).request(0).unwrap(), NodeSet::only(id(1)));
+        assert_eq!(world.gets(0, 0, wish), !lapses);
+    }
 }
 
 #[test]

@@ -154,8 +154,9 @@ impl Wait {
                     !busy.is_empty()
                 }
             };
-            if is_taken {
+            if is_taken && PRECLAIMS.get() {
                 drop_preclaims(0);
+                continue;
             }
             let now = proc::now();
             // It is for waits for somebody's lock, not for answers.

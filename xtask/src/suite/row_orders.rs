@@ -13,6 +13,7 @@ checks!("row_orders":
     reading_ahead_changes_no_result,
     errors_keep_their_fields,
     who_waits_midway_leaves_later_rows_free,
+    who_waits_to_change_a_key_has_no_weaker_lock,
     a_row_that_no_longer_matches_is_only_held,
     a_new_key_stays_locked_where_its_old_row_has_gone,
 );
@@ -152,6 +153,17 @@ fn a_new_key_stays_locked_where_its_old_row_has_gone(a: &Arena) -> Result<()> {
     let insert = "BEGIN; INSERT INTO ro_gone VALUES (1) ON CONFLICT DO NOTHING";
     while_waits(a, 2, &two, insert, || Ok(one.run("COMMIT").map(drop)?))??;
     Ok(two.run("COMMIT").map(drop)?)
+}
+
+fn who_waits_to_change_a_key_has_no_weaker_lock(a: &Arena) -> Result<()> {
+    table(a, "ro_weaker")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    two.run("SELECT FROM ro_weaker WHERE id = 9 FOR UPDATE")?;
+    two.run("BEGIN; SELECT FROM ro_weaker WHERE id = 2 FOR KEY SHARE")?;
+    while_waits(a, 1, &one, "BEGIN; UPDATE ro_weaker SET id = -id; ROLLBACK", || {
+        Ok(two.run("UPDATE ro_weaker SET v = 1 WHERE id = 2; COMMIT").map(drop)?)
+    })??;
+    Ok(())
 }
 
 fn errors_keep_their_fields(a: &Arena) -> Result<()> {

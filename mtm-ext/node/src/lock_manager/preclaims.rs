@@ -3,7 +3,7 @@
 //! On one server that row would be free, so nobody must wait for it in a circle. All of a transaction's lapse when it stands
 //! still, and it asks again for each row.
 
-use super::{Lock, LockManager, LockMessage, Preclaims, Purpose, Request, Row};
+use super::{LockManager, LockMessage, Preclaims, Purpose, Request, Row, Strength};
 use mtm_core::{Instant, NodeId};
 
 /// Who has come to no further one for so long stands still, in microseconds.
@@ -18,40 +18,51 @@ impl LockManager<'_> {
         self.places[at].preclaims = Some(Preclaims { had, lapse_at: now.plus_us(STANDS_STILL_US) });
     }
 
-    /// It has no more use for those that it has got since it `had` so many locks. `answer` sends what others have waited for.
+    /// It has no more use for those that it has got since it `had` so many locks. It may have a new [`Self::request`]
+    /// then. `answer` sends what others have waited for.
     pub fn drop_preclaims(&mut self, at: usize, had: u32, answer: impl FnMut(NodeId, LockMessage)) {
         if self.lapse(at, had) {
             self.answer_waiting(answer);
         }
     }
 
-    /// It has come to this row. Its lock becomes its newest, as if it were taken now: only those can be given back or passed.
-    pub(super) fn redeem(&mut self, at: usize, row: Row, now: Instant) {
-        let Some(preclaims) = self.places[at].preclaims else { return };
-        let is_claimed = |lock: &Lock| lock.place as usize == at && lock.is_preclaim;
-        let claimed: Vec<Lock> = self.locks_on(row).copied().filter(is_claimed).collect();
-        if claimed.is_empty() {
-            return;
+    /// It wants a row that it may have preclaimed. What it needs of that becomes its newest lock, as if it were taken now: only
+    /// those can be given back or passed. A wish for another strength leaves the preclaim, which may yet lapse.
+    pub(super) fn redeem(
+        &mut self,
+        at: usize,
+        row: Row,
+        (strength, purpose): (Strength, Purpose),
+        now: Instant,
+    ) {
+        let Some(mut preclaims) = self.places[at].preclaims else { return };
+        let own = |is_preclaim: bool| {
+            self.locks_on(row)
+                .filter(move |lock| lock.place as usize == at && lock.is_preclaim == is_preclaim)
+        };
+        let needs_lock = own(true).any(|lock| lock.strength >= strength)
+            && !own(false).any(|lock| lock.strength >= strength && lock.purpose >= purpose);
+        let stays = needs_lock && !self.has_room(at, 1);
+        if needs_lock {
+            self.take(at, row, strength, purpose);
         }
-        let had = self.count(at);
-        for lock in &claimed {
-            self.take(at, lock.row, lock.strength, lock.purpose);
-        }
-        let had_room = (self.count(at) - had) as usize == claimed.len();
         self.change_on(row, |lock| {
-            if is_claimed(lock) {
+            if lock.place as usize != at || !lock.is_preclaim {
+                return;
+            }
+            preclaims.lapse_at = now.plus_us(STANDS_STILL_US);
+            if stays {
                 lock.is_preclaim = false;
-                if had_room {
-                    lock.lower(Purpose::Check);
-                }
+            } else if lock.strength == strength && lock.purpose <= purpose {
+                lock.is_preclaim = false;
+                lock.lower(Purpose::Check);
             }
         });
-        let lapse_at = now.plus_us(STANDS_STILL_US);
-        self.places[at].preclaims = Some(Preclaims { lapse_at, ..preclaims });
+        self.places[at].preclaims = Some(preclaims);
     }
 
-    /// Ends those of processes that stand still in the way of this request. Whether there were any.
-    pub(super) fn pass_preclaims(&mut self, request: &Request, now: Instant) -> bool {
+    /// Ends those of processes that stand still in the way of this request. Returns these: they may have a new [`Self::request`].
+    pub(super) fn pass_preclaims(&mut self, request: &Request, now: Instant) -> Vec<usize> {
         let stands_still =
             |at: &usize| self.places[*at].preclaims.is_some_and(|all| all.lapse_at <= now);
         let owners =
@@ -60,7 +71,7 @@ impl LockManager<'_> {
         for at in &owners {
             self.lapse(*at, 0);
         }
-        !owners.is_empty()
+        owners
     }
 
     /// Whether it may have had some.
@@ -72,6 +83,13 @@ impl LockManager<'_> {
                 lock.lower(Purpose::Check);
             }
         });
+        // Who has a row goes before those who wait for it, and now they may get it.
+        if let Some(wanted) = self.places[at].wanted {
+            let has = self.has(at, wanted.request.row, Purpose::Hold);
+            if has < wanted.request.has {
+                self.renew(Request { has, ..wanted.request }, wanted.others);
+            }
+        }
         true
     }
 }

@@ -79,15 +79,10 @@ pub(super) unsafe fn explained(
 /// # Safety
 /// As [`explained`].
 unsafe fn run_by_explain(stmt: *const pg_sys::Node) -> Option<*mut pg_sys::Node> {
-    // SAFETY: analysed, so what it explains is a Query. Options are DefElem nodes with zero-terminated names.
+    // SAFETY: analysed, so what it explains is a Query.
     unsafe {
-        if tag(stmt) != NodeTag::T_ExplainStmt {
-            return None;
-        }
-        let explain = &*stmt.cast::<pg_sys::ExplainStmt>();
-        let options = elements::<pg_sys::DefElem>(explain.options);
-        let last = options.into_iter().rfind(|option| bytes((**option).defname) == b"analyze")?;
-        pg_sys::defGetBoolean(last).then(|| (*explain.query.cast::<pg_sys::Query>()).utilityStmt)
+        let query = || (*stmt.cast::<pg_sys::ExplainStmt>()).query.cast::<pg_sys::Query>();
+        crate::pg::parse::is_explain_analyze(stmt).then(|| (*query()).utilityStmt)
     }
 }
 

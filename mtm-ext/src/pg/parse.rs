@@ -171,6 +171,21 @@ pub(crate) unsafe fn written_relations(
     }
 }
 
+/// Whether a statement is an EXPLAIN that runs its query.
+///
+/// # Safety
+/// It is NULL or a statement of the parser.
+pub(crate) unsafe fn is_explain_analyze(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: read as what its tag says; each option has a name.
+    unsafe {
+        tag(stmt) == pg_sys::NodeTag::T_ExplainStmt
+            && elements::<pg_sys::DefElem>((*stmt.cast::<pg_sys::ExplainStmt>()).options)
+                .into_iter()
+                .rfind(|option| bytes((**option).defname) == b"analyze")
+                .is_some_and(|last| pg_sys::defGetBoolean(last))
+    }
+}
+
 /// The tag of a node.
 ///
 /// # Safety

@@ -12,7 +12,7 @@ use super::partial_snapshots::{self, Partial};
 use super::{statement_hooks, values_lists};
 use crate::guc;
 use crate::pg::callbacks::Postponed;
-use crate::pg::parse::{cells, look_up, written_relations};
+use crate::pg::parse::{cells, is_explain_analyze, look_up, written_relations};
 use crate::pg::{callbacks, catalog, next_hook, rights, shmem, sqlrun, timeouts};
 use crate::rows::lookups;
 use core::cell::{Cell, RefCell};
@@ -29,6 +29,8 @@ const USED: u64 = u64::MAX;
 const BEGINS: u64 = USED - 1;
 /// It is one of the [`partial_snapshots`].
 const PARTIAL: u64 = USED - 2;
+/// Copies of this snapshot stay what it is. They keep its `speculativeToken`, which only dirty snapshots use.
+const WITH_COPIES: u32 = u32::MAX;
 /// The server's functions that read tables which no plan names, with the snapshot of their caller, or hand that on.
 pub(crate) const READERS: [u32; 12] = [
     pg_sys::F_QUERY_TO_XML,
@@ -255,6 +257,13 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
                 }
             }
             NodeTag::T_CallStmt => Some(Reads::NO_ROWS),
+            // It has a copy for each query of a rule, and another one than the arguments of an EXECUTE.
+            _ if is_explain_analyze(statement) && pg_sys::ActiveSnapshotSet() => {
+                let snapshot = pg_sys::GetActiveSnapshot();
+                before(snapshot, false, || Some(Reads::ALL));
+                (*snapshot).speculativeToken = WITH_COPIES;
+                None
+            }
             _ => None,
         };
         if reads.is_some() && pg_sys::ActiveSnapshotSet() {
@@ -306,6 +315,7 @@ unsafe fn before(
         if snapshot.is_null()
             || (*snapshot).snapshot_type != pg_sys::SnapshotType::SNAPSHOT_MVCC
             || !(*snapshot).copied
+            || (*snapshot).speculativeToken == WITH_COPIES
         {
             return false;
         }

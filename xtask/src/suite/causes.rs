@@ -3,6 +3,7 @@
 use super::arena::{Arena, flat};
 use super::checks;
 use super::failing::admin;
+use super::row_waits::while_waits;
 use crate::process::sleep_number;
 use crate::session::Session;
 use crate::wait::until;
@@ -17,6 +18,7 @@ checks!("causes":
     no_effect_without_its_cause,
     nor_in_an_older_snapshot_of_the_statement,
     nor_in_a_deferred_snapshot,
+    explain_analyze_has_one_snapshot,
     other_commits_wake_no_reader,
     a_new_table_takes_rows_where_it_is_seen,
     no_effect_without_its_schema_change,
@@ -397,4 +399,22 @@ fn one_of_another_database_holds_up_nobody(a: &Arena) -> Result<()> {
         })??;
     }
     Ok(())
+}
+
+/// The server makes a copy of it for each query of a rule.
+fn explain_analyze_has_one_snapshot(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE ex_read(v int PRIMARY KEY); INSERT INTO ex_read VALUES (0); CREATE TABLE ex_seen(v int);
+         CREATE VIEW ex_twice AS TABLE ex_read; CREATE RULE twice AS ON INSERT TO ex_twice DO INSTEAD (
+             INSERT INTO ex_seen SELECT v FROM ex_read, pg_advisory_xact_lock(7701);
+             INSERT INTO ex_seen TABLE ex_read)",
+    )?;
+    let (reader, gate) = (a.on(2)?, a.on(2)?);
+    gate.run("BEGIN; SELECT pg_advisory_xact_lock(7701)")?;
+    while_waits(a, 2, &reader, "EXPLAIN ANALYZE INSERT INTO ex_twice VALUES (0)", || {
+        a.run(1, "UPDATE ex_read SET v = 1")?;
+        Ok(gate.run("COMMIT").map(drop)?)
+    })??;
+    a.expect("SELECT array_agg(v) FROM ex_seen", "{0,0}")
 }

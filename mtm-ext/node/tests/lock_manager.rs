@@ -1115,8 +1115,11 @@ fn a_preclaim_that_is_used_can_be_given_back_alone() {
     assert_eq!(world.updates(0, 0, 1), Some(Wish::Has));
     let had = world.manager(0).count(0);
     assert_eq!(world.updates(0, 0, 2), Some(Wish::Has));
+    assert_eq!(world.manager(0).count_used(0), 2);
     world.manager(0).release(0, had, |_, _| {});
     assert_eq!([1, 2, 3].map(|key| world.updates(1, 0, key).is_some()), [false, true, false]);
+    world.manager(0).release(0, 1, |_, _| {});
+    assert_eq!(world.manager(0).count_used(0), 0);
 }
 
 #[test]

@@ -58,7 +58,7 @@ pub fn lock_unless(
     let me = proc::my_procno() as usize;
     let peers = if policy == Policy::Unasked { NodeSet::EMPTY } else { peers() };
     let wish = shmem::row_locks(|locks| match (policy, strength) {
-        _ if locks.count(me) >= most() => Some((Wish::TooMany, false)),
+        _ if locks.count_used(me) >= most() => Some((Wish::TooMany, false)),
         (Policy::Uncontested, _) if locks.is_contested(me, row, strength, peers) => None,
         (Policy::Optimistic, Strength::NoKeyUpdate) => {
             Some((locks.want_optimistically(me, row, peers, proc::now()), locks.is_optimistic(me)))
@@ -221,7 +221,8 @@ pub fn count() -> u32 {
 /// Whether it asks for more values of new rows: these leave half of its locks to others.
 pub fn takes_values() -> bool {
     let me = proc::my_procno() as usize;
-    !LOCKS.get() || shmem::row_locks(|locks| locks.count(me) < most() / 2 && locks.takes_values(me))
+    !LOCKS.get()
+        || shmem::row_locks(|locks| locks.count_used(me) < most() / 2 && locks.takes_values(me))
 }
 
 /// A subtransaction of this session begins.

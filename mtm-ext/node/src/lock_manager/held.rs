@@ -26,6 +26,8 @@ pub struct Lock {
     pub(super) purpose: Purpose,
     /// See [`super::preclaims`].
     pub(super) is_preclaim: bool,
+    /// It is one, or was.
+    pub(super) is_extra: bool,
     /// The process that has it.
     pub(super) place: u32,
     /// The one that it took before; of a free lock, the next free one.
@@ -43,6 +45,7 @@ impl Lock {
         strength: Strength::KeyShare,
         purpose: Purpose::Check,
         is_preclaim: false,
+        is_extra: false,
         place: 0,
         older: END,
         alike: END,
@@ -68,6 +71,8 @@ impl Lock {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Held {
     pub(super) count: u32,
+    /// How many of them are [`Lock::is_extra`].
+    pub(super) extra: u32,
     newest: u32,
     /// For each strength, a bit for each table in which it may have some.
     tables: [u64; 4],
@@ -78,8 +83,14 @@ pub(super) struct Held {
 }
 
 impl Held {
-    pub(super) const NONE: Self =
-        Self { count: 0, newest: END, tables: [0; 4], counts: [0; 64], newest_in: [END; 64] };
+    pub(super) const NONE: Self = Self {
+        count: 0,
+        extra: 0,
+        newest: END,
+        tables: [0; 4],
+        counts: [0; 64],
+        newest_in: [END; 64],
+    };
 }
 
 /// What is known of the pool.
@@ -199,6 +210,7 @@ impl LockManager<'_> {
             strength,
             purpose,
             is_preclaim: false,
+            is_extra: false,
             place: at as u32,
             older,
             alike,
@@ -241,7 +253,7 @@ impl LockManager<'_> {
         let (pool, held) = (&mut self.shared.pool, &mut self.places[at].held);
         while held.count > keeps {
             let number = held.newest;
-            let Lock { row, older, alike, next, .. } = self.locks[number as usize];
+            let Lock { row, is_extra, older, alike, next, .. } = self.locks[number as usize];
             let mut link = &mut pool.buckets[bucket(row)];
             while *link != number {
                 let before = *link as usize;
@@ -252,6 +264,7 @@ impl LockManager<'_> {
             held.newest = older;
             held.newest_in[place_of(row.table)] = alike;
             held.count -= 1;
+            held.extra -= u32::from(is_extra);
             held.counts[place_of(row.table)] -= 1;
             pool.shared -= u32::from(held.count as usize >= RESERVED);
         }

@@ -12,10 +12,20 @@ const STANDS_STILL_US: u64 = 100_000;
 impl LockManager<'_> {
     /// The process at `at` uses none of the locks that it has got since it `had` so many, until it wants that one again.
     pub fn preclaim(&mut self, at: usize, had: u32, now: Instant) {
-        self.change_since(at, had, |lock| lock.is_preclaim = true);
+        let mut extra = 0;
+        self.change_since(at, had, |lock| {
+            lock.is_preclaim = true;
+            extra += u32::from(!core::mem::replace(&mut lock.is_extra, true));
+        });
+        self.places[at].held.extra += extra;
         // A trigger's statement may have some beside those of its caller.
         let had = self.places[at].preclaims.map_or(had, |outer| outer.had.min(had));
         self.places[at].preclaims = Some(Preclaims { had, lapse_at: now.plus_us(STANDS_STILL_US) });
+    }
+
+    /// How many of its locks count for a transaction's limit. Preclaims do not: each row that is used gets another lock.
+    pub fn count_used(&self, at: usize) -> u32 {
+        self.count(at) - self.places[at].held.extra
     }
 
     /// It has no more use for those that it has got since it `had` so many locks. It may have a new [`Self::request`]

@@ -411,10 +411,13 @@ fn explain_analyze_has_one_snapshot(a: &Arena) -> Result<()> {
              INSERT INTO ex_seen TABLE ex_read)",
     )?;
     let (reader, gate) = (a.on(2)?, a.on(2)?);
-    gate.run("BEGIN; SELECT pg_advisory_xact_lock(7701)")?;
-    while_waits(a, 2, &reader, "EXPLAIN ANALYZE INSERT INTO ex_twice VALUES (0)", || {
-        a.run(1, "UPDATE ex_read SET v = 1")?;
-        Ok(gate.run("COMMIT").map(drop)?)
-    })??;
-    a.expect("SELECT array_agg(v) FROM ex_seen", "{0,0}")
+    reader.run("PREPARE twice(int) AS INSERT INTO ex_twice VALUES ($1)")?;
+    for statement in ["INSERT INTO ex_twice VALUES (0)", "EXECUTE twice(0)"] {
+        gate.run("BEGIN; SELECT pg_advisory_xact_lock(7701)")?;
+        while_waits(a, 2, &reader, &format!("EXPLAIN ANALYZE {statement}"), || {
+            a.run(1, "UPDATE ex_read SET v = v + 1")?;
+            Ok(gate.run("COMMIT").map(drop)?)
+        })??;
+    }
+    a.expect("SELECT array_agg(v ORDER BY v) FROM ex_seen", "{0,0,1,1}")
 }

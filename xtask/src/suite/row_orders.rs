@@ -11,6 +11,7 @@ checks!("row_orders":
     equal_statements_take_turns,
     who_waits_long_has_the_rows_before,
     reading_ahead_changes_no_result,
+    a_trigger_of_the_new_partition_runs_between_rows,
     errors_keep_their_fields,
     who_waits_midway_leaves_later_rows_free,
     who_waits_to_change_a_key_has_no_weaker_lock,
@@ -123,6 +124,26 @@ fn reading_ahead_changes_no_result(a: &Arena) -> Result<()> {
         ensure!(a.run(3, &format!("SELECT id {all} SKIP LOCKED"))?.len() == 7, "{sql}");
         one.run("ROLLBACK")?;
     }
+    Ok(())
+}
+
+fn a_trigger_of_the_new_partition_runs_between_rows(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE ro_moving(id int PRIMARY KEY, v text) PARTITION BY RANGE (id);
+         CREATE TABLE ro_left PARTITION OF ro_moving FOR VALUES FROM (0) TO (10);
+         CREATE TABLE ro_reached PARTITION OF ro_moving DEFAULT; INSERT INTO ro_moving VALUES (1), (2), (3);
+         CREATE FUNCTION ro_note() RETURNS trigger LANGUAGE plpgsql AS
+             $$BEGIN PERFORM set_config('ro.last', NEW.id::text, true); RETURN NEW; END$$;
+         CREATE TRIGGER note BEFORE INSERT ON ro_reached FOR EACH ROW EXECUTE FUNCTION ro_note()",
+    )?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    two.run("BEGIN; SELECT FROM ro_moving WHERE id = 3 FOR UPDATE")?;
+    let passed_on = flat(&one.run(
+        "BEGIN; SET LOCAL enable_indexscan = off; SET LOCAL ro.last = 0;
+         UPDATE ro_moving SET id = id + 10, v = current_setting('ro.last') WHERE id < 3 RETURNING v",
+    )?);
+    ensure!(passed_on == "0;11", "{passed_on}");
     Ok(())
 }
 

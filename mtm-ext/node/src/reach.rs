@@ -50,6 +50,12 @@ impl Reach {
         1 << ((table as u64).wrapping_mul(SPREAD) >> 58)
     }
 
+    /// The set with these.
+    #[must_use]
+    pub fn tables(of: impl IntoIterator<Item = impl Into<u32>>) -> u64 {
+        of.into_iter().fold(0, |all, one| all | Self::table(one.into()))
+    }
+
     /// All rows of a set of tables.
     #[must_use]
     pub const fn of_tables(whole: u64) -> Self {

@@ -23,7 +23,7 @@ use crate::user_two_phase;
 use crate::{cluster, guc, machine, pause};
 use core::cell::Cell;
 use mtm_core::{Gid, LocalXid, Lsn, NodeSet};
-use mtm_node::reach::Reads;
+use mtm_node::reach::{Reach, Reads};
 use mtm_node::user::Operation;
 use mtm_node::{Effect, Input, Outcome, Rejection, Role};
 use mtm_paxos::commit::{CoordinatorState, Decree};
@@ -275,7 +275,7 @@ fn wrote_something_replicated() -> bool {
         return true;
     }
     let changed = xact::row_locked_relations();
-    TABLES.set(snapshot::tables(&changed));
+    TABLES.set(Reach::tables(changed.iter().copied()));
     changed
         .into_iter()
         .any(|relation| xact::is_logged_table(relation) && !crate::ddl::is_local(relation))

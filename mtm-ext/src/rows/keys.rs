@@ -142,8 +142,7 @@ impl Changed {
 
     /// All of it, in a transaction that has locked these tables for writing, and rows of those.
     pub(super) fn reach(&self, written: &[Oid], locked: &[Oid]) -> Reach {
-        let add = |all, table: &Oid| all | Reach::table(table.to_u32());
-        let others = written.iter().filter(|table| !self.tables.contains(table)).fold(0, add);
-        self.reach.with(others, locked.iter().fold(0, add))
+        let others = written.iter().copied().filter(|table| !self.tables.contains(table));
+        self.reach.with(Reach::tables(others), Reach::tables(locked.iter().copied()))
     }
 }

@@ -74,7 +74,7 @@ pub(crate) unsafe fn named_by(statement: &pg_sys::PlannedStmt) -> Reads {
     // SAFETY: the caller's promise; the list holds what it is said to.
     let tables =
         unsafe { cells(statement.rtable).filter_map(|cell| users_table(&*cell.ptr_value.cast())) };
-    Reads::with_locks(tables.fold(0, |all, one| all | Reach::table(one)))
+    Reads::with_locks(Reach::tables(tables))
 }
 
 /// Whether a plan names anything but catalogs. Only schema changes change these, and their clients are told when all nodes

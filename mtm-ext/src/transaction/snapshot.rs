@@ -95,11 +95,6 @@ pub fn init() {
     }
 }
 
-/// A set with these tables.
-pub fn tables(of: &[pg_sys::Oid]) -> u64 {
-    of.iter().fold(0, |all, one| all | Reach::table(one.to_u32()))
-}
-
 /// A plain frame, so that errors of the server pass through it as they are.
 unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
     // SAFETY: the server's arguments.

@@ -114,7 +114,7 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
     // A commit that is acknowledged elsewhere may still be open here. Other statements wait for its locks.
     let passed =
         tables.all.iter().filter(|one| nowait || one.mode < pg_sys::ShareLock.cast_signed());
-    let passed = passed.fold(0, |all, table| all | Reach::table(table.oid.to_u32()));
+    let passed = Reach::tables(passed.map(|table| table.oid));
     if passed != 0 {
         (callbacks().await_promised)(&Reads::with_locks(passed), &mut || (), None);
     }

@@ -124,13 +124,7 @@ unsafe fn resolved(of: &pg_sys::TypeName) -> Option<Vec<u8>> {
         if found == pg_sys::InvalidOid {
             return None;
         }
-        let address = pg_sys::ObjectAddress {
-            classId: pg_sys::TypeRelationId,
-            objectId: found,
-            objectSubId: 0,
-        };
-        let schema = pg_sys::get_object_namespace(&raw const address);
-        if !rights::may_use(schema) {
+        if rights::forbidden_schema(found).is_some() {
             report::error(
                 PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
                 "cannot replicate this %TYPE of a temporary table",

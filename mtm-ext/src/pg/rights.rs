@@ -364,14 +364,20 @@ pub fn require_plpgsql(role: Oid) {
     }
 }
 
-/// An ERROR, as the server's own, unless the current user may name this type.
-pub fn require_type_name(of: Oid) {
+/// The schema of a type, if the current user may not use that, and so cannot name the type.
+pub fn forbidden_schema(of: Oid) -> Option<Oid> {
     let address =
         pg_sys::ObjectAddress { classId: pg_sys::TypeRelationId, objectId: of, objectSubId: 0 };
-    // SAFETY: look-ups inside a transaction; the name is a copy.
-    unsafe {
-        let schema = pg_sys::get_object_namespace(&raw const address);
-        if !may_use(schema) {
+    // SAFETY: a look-up inside a transaction.
+    let schema = unsafe { pg_sys::get_object_namespace(&raw const address) };
+    (!may_use(schema)).then_some(schema)
+}
+
+/// An ERROR, as the server's own, unless the current user may name this type.
+pub fn require_type_name(of: Oid) {
+    if let Some(schema) = forbidden_schema(of) {
+        // SAFETY: a look-up inside a transaction; the name is a copy.
+        unsafe {
             let (refused, name) =
                 (pg_sys::AclResult::ACLCHECK_NO_PRIV, pg_sys::get_namespace_name(schema));
             pg_sys::aclcheck_error(refused, pg_sys::ObjectType::OBJECT_SCHEMA, name);

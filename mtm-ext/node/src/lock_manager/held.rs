@@ -18,16 +18,22 @@ pub const fn pool_size(places: usize) -> usize {
     places * RESERVED + SHARED
 }
 
+/// Whether a lock is one of the [`super::preclaims`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    Ordinary,
+    Preclaim,
+    /// It was one, and is redeemed or has lapsed.
+    Spent,
+}
+
 /// A locked row.
 #[derive(Clone, Copy, Debug)]
 pub struct Lock {
     pub(super) row: Row,
     pub(super) strength: Strength,
     pub(super) purpose: Purpose,
-    /// See [`super::preclaims`].
-    pub(super) is_preclaim: bool,
-    /// It is one, or was.
-    pub(super) is_extra: bool,
+    pub(super) kind: Kind,
     /// The process that has it.
     pub(super) place: u32,
     /// The one that it took before; of a free lock, the next free one.
@@ -44,13 +50,16 @@ impl Lock {
         row: Row::new(0, 0),
         strength: Strength::KeyShare,
         purpose: Purpose::Check,
-        is_preclaim: false,
-        is_extra: false,
+        kind: Kind::Ordinary,
         place: 0,
         older: END,
         alike: END,
         next: END,
     };
+
+    pub(super) fn is_preclaim(&self) -> bool {
+        self.kind == Kind::Preclaim
+    }
 
     /// From now on it is for this purpose at most. For a check that leaves nothing: it spares no request, either.
     pub(super) fn lower(&mut self, purpose: Purpose) {
@@ -71,7 +80,7 @@ impl Lock {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Held {
     pub(super) count: u32,
-    /// How many of them are [`Lock::is_extra`].
+    /// How many of them are not [`Kind::Ordinary`].
     pub(super) extra: u32,
     newest: u32,
     /// For each strength, a bit for each table in which it may have some.
@@ -209,8 +218,7 @@ impl LockManager<'_> {
             row,
             strength,
             purpose,
-            is_preclaim: false,
-            is_extra: false,
+            kind: Kind::Ordinary,
             place: at as u32,
             older,
             alike,
@@ -253,7 +261,7 @@ impl LockManager<'_> {
         let (pool, held) = (&mut self.shared.pool, &mut self.places[at].held);
         while held.count > keeps {
             let number = held.newest;
-            let Lock { row, is_extra, older, alike, next, .. } = self.locks[number as usize];
+            let Lock { row, kind, older, alike, next, .. } = self.locks[number as usize];
             let mut link = &mut pool.buckets[bucket(row)];
             while *link != number {
                 let before = *link as usize;
@@ -264,7 +272,7 @@ impl LockManager<'_> {
             held.newest = older;
             held.newest_in[place_of(row.table)] = alike;
             held.count -= 1;
-            held.extra -= u32::from(is_extra);
+            held.extra -= u32::from(kind != Kind::Ordinary);
             held.counts[place_of(row.table)] -= 1;
             pool.shared -= u32::from(held.count as usize >= RESERVED);
         }

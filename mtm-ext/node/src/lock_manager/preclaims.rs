@@ -3,6 +3,7 @@
 //! On one server that row would be free, so nobody must wait for it in a circle. All of a transaction's lapse when it stands
 //! still, and it asks again for each row.
 
+use super::held::Kind;
 use super::{LockManager, LockMessage, Preclaims, Purpose, Request, Row, Strength};
 use mtm_core::{Instant, NodeId};
 
@@ -14,8 +15,8 @@ impl LockManager<'_> {
     pub fn preclaim(&mut self, at: usize, had: u32, now: Instant) {
         let mut extra = 0;
         self.change_since(at, had, |lock| {
-            lock.is_preclaim = true;
-            extra += u32::from(!core::mem::replace(&mut lock.is_extra, true));
+            extra += u32::from(lock.kind == Kind::Ordinary);
+            lock.kind = Kind::Preclaim;
         });
         self.places[at].held.extra += extra;
         // A trigger's statement may have some beside those of its caller.
@@ -48,7 +49,7 @@ impl LockManager<'_> {
         let Some(mut preclaims) = self.places[at].preclaims else { return };
         let own = |is_preclaim: bool| {
             self.locks_on(row)
-                .filter(move |lock| lock.place as usize == at && lock.is_preclaim == is_preclaim)
+                .filter(move |lock| lock.place as usize == at && lock.is_preclaim() == is_preclaim)
         };
         let needs_lock = own(true).any(|lock| lock.strength >= strength)
             && !own(false).any(|lock| lock.strength >= strength && lock.purpose >= purpose);
@@ -57,14 +58,14 @@ impl LockManager<'_> {
             self.take(at, row, strength, purpose);
         }
         self.change_on(row, |lock| {
-            if lock.place as usize != at || !lock.is_preclaim {
+            if lock.place as usize != at || !lock.is_preclaim() {
                 return;
             }
             preclaims.lapse_at = now.plus_us(STANDS_STILL_US);
             if stays {
-                lock.is_preclaim = false;
+                lock.kind = Kind::Spent;
             } else if lock.strength == strength && lock.purpose <= purpose {
-                lock.is_preclaim = false;
+                lock.kind = Kind::Spent;
                 lock.lower(Purpose::Check);
             }
         });
@@ -76,7 +77,7 @@ impl LockManager<'_> {
         let stands_still =
             |at: &usize| self.places[*at].preclaims.is_some_and(|all| all.lapse_at <= now);
         let owners =
-            self.holders(request).filter(|lock| lock.is_preclaim).map(|lock| lock.place as usize);
+            self.holders(request).filter(|lock| lock.is_preclaim()).map(|lock| lock.place as usize);
         let owners: Vec<_> = owners.filter(stands_still).collect();
         for at in &owners {
             self.lapse(*at, 0);
@@ -89,7 +90,8 @@ impl LockManager<'_> {
         let Some(Preclaims { had, .. }) = self.places[at].preclaims else { return false };
         self.places[at].preclaims.take_if(|_| since <= had);
         self.change_since(at, had.max(since), |lock| {
-            if core::mem::take(&mut lock.is_preclaim) {
+            if lock.is_preclaim() {
+                lock.kind = Kind::Spent;
                 lock.lower(Purpose::Check);
             }
         });

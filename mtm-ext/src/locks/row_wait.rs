@@ -405,12 +405,7 @@ unsafe fn lock_changed(
             lock_to_change(plan, info.ri_RelationDesc, place, strength, Policy::Optimistic);
         } else {
             let had = offer(plan, info.ri_RelationDesc, place, Strength::NoKeyUpdate);
-            let operation = match info.ri_TrigDesc.as_ref() {
-                Some(all) if updates && all.trig_update_before_row => XLTW_Oper::XLTW_Lock,
-                _ if updates => XLTW_Oper::XLTW_Update,
-                Some(all) if all.trig_delete_before_row => XLTW_Oper::XLTW_Lock,
-                _ => XLTW_Oper::XLTW_Delete,
-            };
+            let operation = taker::operation(info, !updates);
             let claim = turns::Claim { how: (strength(), Purpose::Change), operation, had };
             lock_at(plan, info.ri_RelationDesc, place, |reader, row| claim.lock(reader, row));
         }

@@ -72,6 +72,7 @@ pub(super) unsafe fn coming(
             place: *place.cast_mut_ptr(),
             strength,
             purpose: Purpose::Hold,
+            operation: pg_sys::XLTW_Oper::XLTW_Lock,
         };
         Marked::all(state, slot)
             .map(coming)

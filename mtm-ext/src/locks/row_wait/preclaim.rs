@@ -28,6 +28,8 @@ pub(super) struct Coming {
     pub(super) place: ItemPointerData,
     pub(super) strength: Strength,
     pub(super) purpose: Purpose,
+    /// What the server would wait to do.
+    pub(super) operation: XLTW_Oper::Type,
 }
 
 /// Lends the reader of a table.
@@ -69,8 +71,9 @@ pub(super) unsafe fn lock_all(rows: &[Coming], had: u32, readers: Readers<'_>) {
             (awaited, long_waits) = (first, long_waits + 1);
             if let Err(Held::Here(holder)) = waited {
                 step_back();
+                let Coming { table, place, operation, .. } = rows[first];
                 // SAFETY: the caller's promise.
-                unsafe { rows[first].await_holder(holder) };
+                unsafe { turns::await_holder(holder, table, place, operation) };
                 continue;
             }
         } else {
@@ -156,20 +159,6 @@ impl Coming {
             wanted = current().filter(|now| *now != name);
         }
         Ok(())
-    }
-
-    /// Waits for a transaction of this node as the server would, but does not take the row.
-    ///
-    /// # Safety
-    /// As [`lock_all`].
-    unsafe fn await_holder(self, holder: TransactionId) {
-        let operation = match (self.purpose, self.strength) {
-            (Purpose::Change, Strength::Update) => XLTW_Oper::XLTW_Delete,
-            (Purpose::Change, _) => XLTW_Oper::XLTW_Update,
-            _ => XLTW_Oper::XLTW_Lock,
-        };
-        // SAFETY: the caller's promise.
-        unsafe { turns::await_holder(holder, self.table, self.place, operation) };
     }
 
     /// Who on this node still has it after a moment. Mostly that is who commits another node's transaction here.

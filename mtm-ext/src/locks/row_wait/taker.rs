@@ -6,7 +6,7 @@ use super::row_names::hidden;
 use crate::locks::shared_rows;
 use crate::pg::plan_tree;
 use mtm_node::lock_manager::{Purpose, Strength};
-use pgrx::pg_sys::{self, CmdType, Oid, TupleTableSlot};
+use pgrx::pg_sys::{self, CmdType, Oid, TupleTableSlot, XLTW_Oper};
 
 /// Who takes the rows of a plan.
 #[derive(Clone, Copy, Debug)]
@@ -33,16 +33,13 @@ impl Taker {
             );
             let tables =
                 core::slice::from_raw_parts((*state).resultRelInfo, (*state).mt_nrels as usize);
-            let mut triggers = tables.iter().filter_map(|table| table.ri_TrigDesc.as_ref());
             let top = (*(*(*state).ps.state).es_plannedstmt).planTree;
             // A row that moves fires the triggers of its new partition.
             plan.partColsUpdated
-                || triggers.any(|all| {
-                    if deletes { all.trig_delete_before_row } else { all.trig_update_before_row }
-                })
+                || tables.iter().any(|table| has_before_trigger(table, deletes))
                 || pg_sys::contain_volatile_functions(plan.returningLists.cast())
                 // Within WITH, the query around it goes on with each row.
-                || plan_tree::nodes(core::iter::once(top))
+                || top != (*state).ps.plan && plan_tree::nodes(core::iter::once(top))
                     .flat_map(|node| [(*node).targetlist, (*node).qual])
                     .any(|expressions| pg_sys::contain_volatile_functions(expressions.cast()))
         }
@@ -64,6 +61,7 @@ impl Taker {
                         place: *place.cast_mut_ptr(),
                         strength: if deletes { Strength::Update } else { Strength::NoKeyUpdate },
                         purpose: Purpose::Change,
+                        operation: operation(&*target, deletes),
                     });
                     row.into_iter().collect()
                 }
@@ -72,6 +70,31 @@ impl Taker {
             }
         }
     }
+}
+
+/// What the server would wait to do with a row that it is to change. It locks that first for a BEFORE trigger.
+///
+/// # Safety
+/// The table is open.
+pub(super) unsafe fn operation(table: &pg_sys::ResultRelInfo, deletes: bool) -> XLTW_Oper::Type {
+    // SAFETY: the caller's promise.
+    match (unsafe { has_before_trigger(table, deletes) }, deletes) {
+        (true, _) => XLTW_Oper::XLTW_Lock,
+        (false, true) => XLTW_Oper::XLTW_Delete,
+        (false, false) => XLTW_Oper::XLTW_Update,
+    }
+}
+
+/// Whether one fires for each row that it `deletes`, or else updates.
+///
+/// # Safety
+/// The table is open.
+unsafe fn has_before_trigger(table: &pg_sys::ResultRelInfo, deletes: bool) -> bool {
+    // SAFETY: the caller's promise.
+    let all = unsafe { table.ri_TrigDesc.as_ref() };
+    all.is_some_and(
+        |all| if deletes { all.trig_delete_before_row } else { all.trig_update_before_row },
+    )
 }
 
 /// The table and the place of the row that an UPDATE or a DELETE is about to change, if that is replicated.

@@ -29,6 +29,8 @@ const USED: u64 = u64::MAX;
 const BEGINS: u64 = USED - 1;
 /// It is one of the [`partial_snapshots`].
 const PARTIAL: u64 = USED - 2;
+/// Nothing has read with it, and its statement is going to run a query with a copy. The planner may read before that.
+const ORIGINAL: u64 = USED - 3;
 /// Copies of this snapshot stay what it is. They keep its `speculativeToken`, which only dirty snapshots use.
 const WITH_COPIES: u32 = u32::MAX;
 /// The server's functions that read tables which no plan names, with the snapshot of their caller, or hand that on.
@@ -253,16 +255,35 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
             }
             NodeTag::T_CallStmt => Some(Reads::NO_ROWS),
             // It has a copy for each query of a rule, and another one than the arguments of an EXECUTE.
-            _ if is_explain_analyze(statement) && pg_sys::ActiveSnapshotSet() => {
-                let snapshot = pg_sys::GetActiveSnapshot();
-                before(snapshot, false, || Some(Reads::ALL));
-                (*snapshot).speculativeToken = WITH_COPIES;
-                None
-            }
-            _ => None,
+            _ => is_explain_analyze(statement).then_some(Reads::ALL),
         };
-        if reads.is_some() && pg_sys::ActiveSnapshotSet() {
-            before(pg_sys::GetActiveSnapshot(), keeps, || reads);
+        if !pg_sys::ActiveSnapshotSet() {
+            return;
+        }
+        let snapshot = pg_sys::GetActiveSnapshot();
+        if !keeps
+            && copies_its_snapshot(statement)
+            && (*snapshot).snapXactCompletionCount < ORIGINAL
+        {
+            (*snapshot).snapXactCompletionCount = ORIGINAL;
+        }
+        if reads.is_some() {
+            before(snapshot, keeps, || reads);
+        }
+    }
+}
+
+/// Whether the server calls PushCopiedSnapshot for it, after planning.
+///
+/// # Safety
+/// A utility statement.
+unsafe fn copies_its_snapshot(statement: *const pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise; the tag says what the node is.
+    unsafe {
+        match (*statement).type_ {
+            NodeTag::T_CopyStmt => !(*statement.cast::<pg_sys::CopyStmt>()).is_from,
+            NodeTag::T_CreateTableAsStmt | NodeTag::T_RefreshMatViewStmt => true,
+            _ => is_explain_analyze(statement),
         }
     }
 }
@@ -277,9 +298,14 @@ pub(crate) fn before_function(function: pg_sys::Oid) {
         }
         let (snapshot, keeps) =
             (pg_sys::GetActiveSnapshot(), statement_hooks::keeps_its_snapshot());
-        if (keeps || OF_LARGE_OBJECTS.contains(&function.to_u32()))
-            && pg_sys::ActivePortal.is_null()
-        {
+        let has_no_query = match OF_LARGE_OBJECTS.contains(&function.to_u32()) {
+            // Nor have the arguments of an EXECUTE.
+            true => {
+                pg_sys::ActivePortal.is_null() || (*snapshot).snapXactCompletionCount <= ORIGINAL
+            }
+            false => keeps && pg_sys::ActivePortal.is_null(),
+        };
+        if has_no_query {
             before(snapshot, keeps, || Some(Reads::ALL));
         } else if (*snapshot).snapXactCompletionCount == BEGINS && may_read(function) {
             (*snapshot).snapXactCompletionCount = USED;
@@ -316,6 +342,16 @@ unsafe fn before(
         }
         if (*snapshot).snapXactCompletionCount == PARTIAL {
             rows().inspect(|rows| show_more(snapshot, rows));
+            return false;
+        }
+        if (*snapshot).snapXactCompletionCount == ORIGINAL {
+            // Copies could not come to show more in step with it. Our own queries decide nothing for them.
+            if is_clients() {
+                if may_lack(snapshot) {
+                    bring_up_to_date(snapshot, false, &Reads::ALL);
+                }
+                (*snapshot).speculativeToken = WITH_COPIES;
+            }
             return false;
         }
         if core::mem::replace(&mut (*snapshot).snapXactCompletionCount, USED) >= BEGINS {
@@ -370,7 +406,10 @@ unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: &Reads
             })
         };
         let is_safe = defers.then_some::<&dyn Fn() -> bool>(&is_safe);
+        // A function may catch a cancel of this wait, and read again.
+        let mark = core::mem::take(&mut (*snapshot).snapXactCompletionCount);
         let waited = (callbacks::callbacks().await_promised)(rows, &mut take, is_safe);
+        (*snapshot).snapXactCompletionCount = mark;
         let Some((waited, (mut contents, mut overflowed, next))) = waited.zip(fresh.take()) else {
             return;
         };

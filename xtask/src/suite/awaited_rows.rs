@@ -6,6 +6,7 @@ use super::fresh_reads::{await_promise, while_promised};
 use crate::cluster::{Cluster, Kind};
 use crate::server::DATABASE;
 use crate::session::Session;
+use crate::wait::until;
 
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
@@ -14,6 +15,7 @@ checks!("awaited_rows":
     each_scan_waits_for_its_keys,
     functions_wait_for_what_they_read,
     what_a_function_has_not_seen_stays_hidden,
+    a_function_that_catches_a_cancel_waits_again,
 );
 
 /// Gives `check` a cluster that leaves no frozen node out, a writer on node 1 and a reader on node 2 who asks it for nothing.
@@ -170,6 +172,32 @@ fn functions_wait_for_what_they_read(a: &Arena) -> Result<()> {
             ensure!(found == "1", "{cursor} has found {found}");
         }
         Ok(())
+    })
+}
+
+fn a_function_that_catches_a_cancel_waits_again(a: &Arena) -> Result<()> {
+    let tables = "CREATE TABLE n (v int PRIMARY KEY); INSERT INTO n VALUES (0);
+         CREATE FUNCTION twice() RETURNS int LANGUAGE plpgsql STABLE AS $$BEGIN RETURN v FROM n;
+             EXCEPTION WHEN query_canceled THEN
+             PERFORM set_config('application_name', 'again', true); RETURN v FROM n; END$$";
+    let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity
+                  WHERE application_name = 'again' AND wait_event_type = 'Extension'";
+    patiently(a, tables, |cluster, writer, reader| {
+        let other = cluster.session(2)?;
+        reader.run("DO 'BEGIN ASSERT twice() = 0; END'; SET statement_timeout = '500ms'")?;
+        while_promised(cluster, writer, "UPDATE n SET v = 1", || {
+            let (refused, canceled) = Arena::both(
+                || reader.refused("DO 'BEGIN ASSERT twice() = 1; END'"),
+                || {
+                    until("the second wait", Duration::from_secs(20), || {
+                        Ok(other.run(cancel)?.pop())
+                    })
+                },
+            );
+            let refused = refused?;
+            ensure!(refused.state == "57014", "{refused}");
+            canceled.map(drop)
+        })
     })
 }
 

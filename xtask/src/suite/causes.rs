@@ -19,6 +19,7 @@ checks!("causes":
     nor_in_an_older_snapshot_of_the_statement,
     nor_in_a_deferred_snapshot,
     explain_analyze_has_one_snapshot,
+    what_is_read_before_the_query_has_its_snapshot,
     other_commits_wake_no_reader,
     a_new_table_takes_rows_where_it_is_seen,
     no_effect_without_its_schema_change,
@@ -420,4 +421,41 @@ fn explain_analyze_has_one_snapshot(a: &Arena) -> Result<()> {
         })??;
     }
     a.expect("SELECT array_agg(v ORDER BY v) FROM ex_seen", "{0,0,1,1}")
+}
+
+/// The planner computes an immutable function, and EXECUTE its arguments. Half a transaction divides by zero.
+fn what_is_read_before_the_query_has_its_snapshot(a: &Arena) -> Result<()> {
+    let query = "SELECT 1 / (early_value() = v)::int FROM early_read";
+    a.run(
+        1,
+        &format!(
+            "CREATE TABLE early_read(v int PRIMARY KEY); INSERT INTO early_read VALUES (0);
+             SELECT lo_from_bytea(770201, '\\x00');
+             CREATE FUNCTION early_value() RETURNS int LANGUAGE plpgsql IMMUTABLE AS
+                 'BEGIN RETURN v FROM early_read, pg_advisory_xact_lock(7702); END';
+             CREATE MATERIALIZED VIEW early_view AS {query} WITH NO DATA"
+        ),
+    )?;
+    let (reader, gate) = (a.on(2)?, a.on(2)?);
+    reader.run(
+        "PREPARE compared(bytea, text) AS SELECT 1 / (get_byte($1, 0) = v)::int FROM early_read",
+    )?;
+    for statement in [
+        format!("COPY ({query}) TO '/dev/null'"),
+        format!("CREATE TEMP TABLE early_own AS {query}"),
+        format!("CREATE TABLE early_copy AS {query}"),
+        "REFRESH MATERIALIZED VIEW early_view".into(),
+        "EXECUTE compared(lo_get(770201), pg_advisory_xact_lock(7702))".into(),
+    ] {
+        gate.run("BEGIN; SELECT pg_advisory_xact_lock(7702)")?;
+        while_waits(a, 2, &reader, &statement, || {
+            a.run(
+                1,
+                "UPDATE early_read SET v = v + 1 RETURNING lo_put(770201, 0, set_byte('0', 0, v))",
+            )?;
+            Ok(gate.run("COMMIT").map(drop)?)
+        })?
+        .context(statement)?;
+    }
+    a.run(1, "DROP MATERIALIZED VIEW early_view; SELECT lo_unlink(770201)").map(drop)
 }

@@ -253,7 +253,11 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
                     false => Some(Reads::ALL),
                 }
             }
+            // Their arguments are computed without a query.
             NodeTag::T_CallStmt => Some(Reads::NO_ROWS),
+            _ if executed(statement).is_some_and(|one| !one.params.is_null()) => {
+                Some(Reads::NO_ROWS)
+            }
             // It has a copy for each query of a rule, and another one than the arguments of an EXECUTE.
             _ => is_explain_analyze(statement).then_some(Reads::ALL),
         };
@@ -282,8 +286,27 @@ unsafe fn copies_its_snapshot(statement: *const pg_sys::Node) -> bool {
     unsafe {
         match (*statement).type_ {
             NodeTag::T_CopyStmt => !(*statement.cast::<pg_sys::CopyStmt>()).is_from,
-            NodeTag::T_CreateTableAsStmt | NodeTag::T_RefreshMatViewStmt => true,
+            NodeTag::T_CreateTableAsStmt => executed(statement).is_none(),
+            NodeTag::T_RefreshMatViewStmt => true,
             _ => is_explain_analyze(statement),
+        }
+    }
+}
+
+/// The EXECUTE that a statement is, or makes a table of.
+///
+/// # Safety
+/// Null, or an analyzed utility statement that outlives the result.
+unsafe fn executed<'a>(statement: *const pg_sys::Node) -> Option<&'a pg_sys::ExecuteStmt> {
+    // SAFETY: the caller's promise; the tag says what the node is.
+    unsafe {
+        match statement.as_ref()?.type_ {
+            NodeTag::T_ExecuteStmt => Some(&*statement.cast()),
+            NodeTag::T_CreateTableAsStmt => {
+                let query = (*statement.cast::<pg_sys::CreateTableAsStmt>()).query;
+                executed((*query.cast::<pg_sys::Query>()).utilityStmt)
+            }
+            _ => None,
         }
     }
 }
@@ -298,14 +321,9 @@ pub(crate) fn before_function(function: pg_sys::Oid) {
         }
         let (snapshot, keeps) =
             (pg_sys::GetActiveSnapshot(), statement_hooks::keeps_its_snapshot());
-        let has_no_query = match OF_LARGE_OBJECTS.contains(&function.to_u32()) {
-            // Nor have the arguments of an EXECUTE.
-            true => {
-                pg_sys::ActivePortal.is_null() || (*snapshot).snapXactCompletionCount <= ORIGINAL
-            }
-            false => keeps && pg_sys::ActivePortal.is_null(),
-        };
-        if has_no_query {
+        if (keeps || OF_LARGE_OBJECTS.contains(&function.to_u32()))
+            && pg_sys::ActivePortal.is_null()
+        {
             before(snapshot, keeps, || Some(Reads::ALL));
         } else if (*snapshot).snapXactCompletionCount == BEGINS && may_read(function) {
             (*snapshot).snapXactCompletionCount = USED;
@@ -314,8 +332,8 @@ pub(crate) fn before_function(function: pg_sys::Oid) {
         PREPARED.set(PREPARED.get() + u64::from(may_read(function)));
         if !keeps && reads_directly(function) {
             DIRECT.set(statement_hooks::transaction());
-            if (*snapshot).snapXactCompletionCount == PARTIAL {
-                show_more(snapshot, &Reads::ALL);
+            if matches!((*snapshot).snapXactCompletionCount, PARTIAL | ORIGINAL) {
+                before(snapshot, false, || Some(Reads::ALL));
             }
         }
     }
@@ -407,7 +425,10 @@ unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: &Reads
         };
         let is_safe = defers.then_some::<&dyn Fn() -> bool>(&is_safe);
         // A function may catch a cancel of this wait, and read again.
-        let mark = core::mem::take(&mut (*snapshot).snapXactCompletionCount);
+        let mark = (*snapshot).snapXactCompletionCount;
+        if mark == USED {
+            (*snapshot).snapXactCompletionCount = 0;
+        }
         let waited = (callbacks::callbacks().await_promised)(rows, &mut take, is_safe);
         (*snapshot).snapXactCompletionCount = mark;
         let Some((waited, (mut contents, mut overflowed, next))) = waited.zip(fresh.take()) else {

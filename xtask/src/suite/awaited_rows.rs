@@ -132,7 +132,7 @@ fn functions_wait_for_what_they_read(a: &Arena) -> Result<()> {
          CREATE FUNCTION export() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN pg_export_snapshot(); END'"
     );
     patiently(a, &tables, |cluster, writer, reader| {
-        reader.run("BEGIN; SELECT export()")?;
+        reader.run("PREPARE by_key(int) AS SELECT FROM n WHERE id = $1; BEGIN; SELECT export()")?;
         while_promised(cluster, writer, "UPDATE n SET v = 1 WHERE id = 1", || {
             waits(reader, "SELECT export()")?;
             for sql in [
@@ -141,6 +141,8 @@ fn functions_wait_for_what_they_read(a: &Arena) -> Result<()> {
                 "INSERT INTO watched VALUES (#)",
                 "SELECT stable(3), stable(#)",
                 "SELECT volatile(#)",
+                "CREATE TEMP TABLE own AS SELECT FROM n WHERE id = #",
+                "CREATE TEMP TABLE own AS EXECUTE by_key(#)",
                 "CALL called(#)",
                 "DO 'BEGIN ASSERT stable(3) = stable(#); END'",
                 "VALUES (3::known), (#::known)",

@@ -438,7 +438,8 @@ fn what_is_read_before_the_query_has_its_snapshot(a: &Arena) -> Result<()> {
     )?;
     let (reader, gate) = (a.on(2)?, a.on(2)?);
     reader.run(
-        "PREPARE compared(bytea, text) AS SELECT 1 / (get_byte($1, 0) = v)::int FROM early_read",
+        "PREPARE compared(bytea, text) AS SELECT 1 / (get_byte($1, 0) = v)::int FROM early_read;
+         PREPARE same(text, text) AS SELECT 1 / ($1 = pg_current_snapshot()::text)::int FROM early_read",
     )?;
     for statement in [
         format!("COPY ({query}) TO '/dev/null'"),
@@ -446,6 +447,7 @@ fn what_is_read_before_the_query_has_its_snapshot(a: &Arena) -> Result<()> {
         format!("CREATE TABLE early_copy AS {query}"),
         "REFRESH MATERIALIZED VIEW early_view".into(),
         "EXECUTE compared(lo_get(770201), pg_advisory_xact_lock(7702))".into(),
+        "CREATE TEMP TABLE early_same AS EXECUTE same(pg_current_snapshot(), pg_advisory_xact_lock(7702))".into(),
     ] {
         gate.run("BEGIN; SELECT pg_advisory_xact_lock(7702)")?;
         while_waits(a, 2, &reader, &statement, || {

@@ -9,6 +9,7 @@ mod asked_indexes;
 mod changed_values;
 mod check_options;
 pub mod copied_rows;
+mod demand;
 mod entries;
 mod hashes;
 mod index_conditions;
@@ -79,10 +80,8 @@ struct Watched {
     enough: bool,
     /// Nor for further unique values.
     enough_values: bool,
-    /// Until its first row: its query, if it is right below the top of that.
+    /// Until its first row: its query. A copy has none.
     query: Option<*mut pg_sys::QueryDesc>,
-    /// It has given no row yet.
-    is_new: bool,
     ahead: Option<ReadAhead>,
 }
 
@@ -101,7 +100,11 @@ pub(super) unsafe fn watch(desc: *mut pg_sys::QueryDesc) {
         if (callbacks().locks_rows)() {
             let mut inserts: Vec<*mut pg_sys::ModifyTableState> = Vec::new();
             visit((*desc).planstate, (&raw mut inserts).cast());
-            with_watched((*(*desc).planstate).lefttree, |watched| watched.query = Some(desc));
+            WATCHED.with_borrow_mut(|all| {
+                let own =
+                    all.iter_mut().rev().take_while(|one| (*one.plan).state == (*desc).estate);
+                own.for_each(|one| one.query = Some(desc));
+            });
             for state in inserts {
                 if asked_indexes::may_meet_others(state) {
                     watch_plan((*state).ps.lefttree, Taker::Inserts(state));
@@ -195,7 +198,6 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
                 enough: false,
                 enough_values: false,
                 query: None,
-                is_new: true,
                 ahead: None,
             });
         });
@@ -318,10 +320,9 @@ pub(super) fn keep_row(plan: *mut pg_sys::PlanState) {
 unsafe fn lock_rows(plan: *mut pg_sys::PlanState, slot: *mut pg_sys::TupleTableSlot) -> bool {
     let taker = with_watched(plan, |watched| {
         watched.changing = core::ptr::null_mut();
-        let is_first = core::mem::take(&mut watched.is_new);
-        (watched.taker, watched.enough, watched.next, is_first, watched.query.take())
+        (watched.taker, watched.enough, watched.next, watched.query.take())
     });
-    let Some((taker, enough, next, is_first, query)) = taker else { return true };
+    let Some((taker, enough, next, query)) = taker else { return true };
     if enough {
         if matches!(taker, Taker::Inserts(_)) {
             // SAFETY: the plan has just given a row, so the server walks no list of checks.
@@ -333,15 +334,16 @@ unsafe fn lock_rows(plan: *mut pg_sys::PlanState, slot: *mut pg_sys::TupleTableS
     unsafe {
         let next = || Some(whole_errors::call(|| next(plan))).filter(|row| is_row(*row));
         let readers: preclaim::Readers<'_> = &|table, body| with_reader(plan, table, body);
-        let source = (plan, taker, query.map(|query| &*query));
-        if is_first && let Some(ahead) = ReadAhead::claim(source, slot, next, readers) {
+        if let Some(query) = query
+            && let Some(ahead) = ReadAhead::claim((plan, taker, &*query), slot, next, readers)
+        {
             with_watched(plan, |watched| watched.ahead = Some(ahead));
             return false;
         }
         pg_sys::slot_getallattrs(slot);
         match taker {
             Taker::Changes(state) => {
-                lock_changed(plan, state, slot, query);
+                lock_changed(plan, state, slot, query.filter(|query| taker.is_top_of(&**query)));
                 true
             }
             Taker::Inserts(state) => {

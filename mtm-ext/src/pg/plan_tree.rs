@@ -13,6 +13,17 @@ pub(crate) unsafe fn plans(list: *mut pg_sys::List) -> impl Iterator<Item = *mut
     unsafe { elements(list) }.into_iter()
 }
 
+/// The [`nodes`] of a statement, with those of its subplans.
+///
+/// # Safety
+/// As [`plans`].
+pub(crate) unsafe fn all(
+    statement: &pg_sys::PlannedStmt,
+) -> impl Iterator<Item = *mut pg_sys::Plan> {
+    // SAFETY: the caller's promise.
+    unsafe { nodes(plans(statement.subplans).chain([statement.planTree])) }
+}
+
 /// The nodes of these plans, but for those below an extension's.
 ///
 /// # Safety

@@ -3,7 +3,7 @@
 use super::keys;
 use crate::pg::catalog;
 use crate::pg::parse::{cells, elements, tag};
-use crate::pg::plan_tree::{nodes, plans};
+use crate::pg::plan_tree;
 use mtm_node::reach::{Condition, Reach, Reads};
 use pgrx::pg_sys::{self, CmdType, Datum, NodeTag, Oid};
 use smallvec::{SmallVec, smallvec};
@@ -52,7 +52,7 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Reads {
         let mut left: SmallVec<[Option<u32>; 4]> =
             cells(statement.rtable).map(|cell| users_table(&*cell.ptr_value.cast())).collect();
         let mut reads = Reads::NO_ROWS;
-        for plan in nodes(plans(statement.subplans).chain([statement.planTree])) {
+        for plan in plan_tree::all(statement) {
             if let Some(place) = inserted_into(plan) {
                 left[place - 1] = None;
             } else if let Some(place) = scanned_by(plan)

@@ -19,8 +19,8 @@ static mut PREVIOUS_STARTUP: pg_sys::shmem_startup_hook_type = None;
 thread_local! {
     /// Whether this session's event triggers are to fire after its login. Until then they do not.
     static QUIET: Cell<Option<bool>> = const { Cell::new(None) };
-    /// The innermost query that runs, if all its rows are wanted.
-    static WHOLE: Cell<*const pg_sys::QueryDesc> = const { Cell::new(core::ptr::null()) };
+    /// The innermost query that runs, and its [`rows_wanted`].
+    static RUNNING: Cell<(*const pg_sys::QueryDesc, u64)> = const { Cell::new((core::ptr::null(), 0)) };
 }
 
 /// Functions of schema `mtm` that look at the cluster and at nothing else. They take no arguments.
@@ -233,17 +233,18 @@ unsafe fn run_checked(desc: *mut pg_sys::QueryDesc, wanted: compat::Wanted) {
     // SAFETY: the server's arguments; this frame has nothing to drop.
     unsafe {
         let afterwards = check_query((*desc).plannedstmt);
-        let outer = WHOLE.replace(if wanted.count == 0 { desc } else { core::ptr::null() });
+        let outer = RUNNING.replace((desc, wanted.count));
         next_hook::run(PREVIOUS_RUN, desc, wanted);
-        WHOLE.set(outer);
+        RUNNING.set(outer);
         upserts::query_ends(afterwards);
     }
     advisory::statement_ended();
 }
 
-/// Whether all rows of this running query are known to be wanted, as those of a cursor are not.
-pub fn runs_to_its_end(query: &pg_sys::QueryDesc) -> bool {
-    core::ptr::eq(WHOLE.get(), query)
+/// How many rows this query is being run for, if that is known: 0 for all, or those that a cursor fetches at once.
+pub fn rows_wanted(query: &pg_sys::QueryDesc) -> Option<u64> {
+    let (running, count) = RUNNING.get();
+    core::ptr::eq(running, query).then_some(count)
 }
 
 /// Returns what [`upserts::query_ends`] needs.

@@ -45,6 +45,16 @@ fn equal_statements_take_turns(a: &Arena) -> Result<()> {
             format!("SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off;
                  UPDATE {table} SET v = 1 WHERE v = 0"),
             format!("DELETE FROM {table} USING generate_series(0, 0) g WHERE v = g"),
+            format!("SELECT FROM {table} LIMIT 5 FOR UPDATE"),
+            format!("SELECT FROM {table} OFFSET 4 LIMIT 1 FOR UPDATE"),
+            format!("SELECT count(*) FROM (TABLE {table} FOR UPDATE) locked"),
+            format!("DO 'DECLARE r record; BEGIN FOR r IN TABLE {table} FOR UPDATE LOOP END LOOP; END'"),
+            format!("DELETE FROM {table} WHERE id IN (SELECT id FROM {table} LIMIT 5 FOR UPDATE)"),
+            format!("DELETE FROM {table} WHERE id = ANY (ARRAY(SELECT id FROM {table} FOR UPDATE))"),
+            format!(
+                "WITH old AS (TABLE {table} LIMIT 5 FOR UPDATE)
+                 UPDATE {table} t SET v = 1 FROM old WHERE t.id = old.id AND old.v < length(now()::text)"
+            ),
         ] {
             let whole = format!("BEGIN; {sql}; ROLLBACK");
             holder.run(&format!("BEGIN; TABLE {table} FOR UPDATE"))?;
@@ -107,21 +117,31 @@ fn reading_ahead_changes_no_result(a: &Arena) -> Result<()> {
     for sql in [
         format!("{update} RETURNING {pass_on}"),
         format!("WITH changed AS ({update} RETURNING *) SELECT {pass_on} FROM changed"),
+        format!(
+            "SELECT {pass_on} FROM (SELECT id, current_setting('ro.last') v FROM ro_ahead WHERE id < 3 FOR UPDATE) locked"
+        ),
     ] {
         let passed_on = flat(&one.run(&format!("BEGIN; SET LOCAL ro.last = 0; {sql}"))?);
         ensure!(passed_on == "0,1;1,2", "{sql}: {passed_on}");
         one.run("ROLLBACK")?;
     }
     fails(&one, "UPDATE ro_ahead SET v = 1 / (id - 3)", "22012")?;
-    // These take one row.
-    let all = "FROM ro_ahead WHERE id < 9 FOR UPDATE";
-    for sql in [
-        format!("SELECT {all} LIMIT 1"),
-        format!("DECLARE rows CURSOR FOR SELECT {all}; FETCH rows"),
-        format!("DO 'DECLARE n int; BEGIN SELECT id INTO n {all}; END'"),
+    // These take so many rows, and would fail at the fourth.
+    let all = "FROM ro_ahead WHERE 1 / (id - 4) < 9 AND id < 9 FOR UPDATE";
+    for (sql, taken) in [
+        (format!("SELECT {all} LIMIT 1"), 1),
+        (format!("SELECT {all} LIMIT 2 OFFSET 1"), 3),
+        (format!("SELECT FROM (SELECT {all} LIMIT 7) inside LIMIT 2"), 2),
+        (format!("DECLARE rows CURSOR FOR SELECT {all}; FETCH rows"), 1),
+        (format!("DECLARE rows CURSOR FOR SELECT {all}; FETCH 2 rows; FETCH rows"), 3),
+        (format!("DO 'DECLARE n int; BEGIN SELECT id INTO n {all}; END'"), 1),
+        (format!("SELECT EXISTS (SELECT {all})"), 1),
+        (format!("SELECT FROM (SELECT id {all}) l, generate_series(0, 9 * id) LIMIT 5"), 1),
+        (format!("WITH l AS (SELECT {all}) SELECT FROM l WHERE NOT EXISTS (TABLE l)"), 1),
     ] {
-        one.run(&format!("BEGIN; {sql}"))?;
-        ensure!(a.run(3, &format!("SELECT id {all} SKIP LOCKED"))?.len() == 7, "{sql}");
+        one.run(&format!("BEGIN; {sql}")).context(sql.clone())?;
+        let free = a.run(3, "SELECT id FROM ro_ahead WHERE id < 9 FOR UPDATE SKIP LOCKED")?;
+        ensure!(free.len() == 8 - taken, "{sql}");
         one.run("ROLLBACK")?;
     }
     Ok(())

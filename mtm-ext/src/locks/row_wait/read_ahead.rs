@@ -1,5 +1,6 @@
 //! Rows of a plan that are read before the server wants them, so that all can be asked for at once.
 
+use super::demand;
 use super::preclaim::{self, Coming, Readers};
 use super::taker::Taker;
 use crate::pg::callbacks::callbacks;
@@ -7,11 +8,10 @@ use crate::pg::index_state::IndexState;
 use crate::pg::parse::{cells, tag};
 use crate::pg::plan_tree;
 use crate::rows::lookups;
-use crate::transaction::statement_hooks;
 use pgrx::pg_sys::{self, NodeTag, TupleTableSlot};
 use std::collections::VecDeque;
 
-const MOST_ROWS: usize = 256;
+const MOST_ROWS: u64 = 256;
 const MOST_BYTES: usize = 1 << 20;
 
 /// Copies in the memory of their query.
@@ -30,15 +30,18 @@ pub(super) struct ReadAhead {
 ///
 /// # Safety
 /// It has just given its first row.
-unsafe fn is_possible(plan: &pg_sys::PlanState, taker: Taker, first: *mut TupleTableSlot) -> bool {
+unsafe fn is_possible(
+    (plan, taker, query): (&pg_sys::PlanState, Taker, &pg_sys::QueryDesc),
+    first: *mut TupleTableSlot,
+) -> bool {
     // SAFETY: the caller's promise. Subplans that are not used are null.
     unsafe {
         let statement = &*(*plan.state).es_plannedstmt;
-        // It may run any of them, but for the one within WITH that takes its rows.
+        // It may run any of them, but for the one that takes its rows.
         let subplans = plan_tree::plans(statement.subplans)
-            .filter(|one| one.as_ref().is_some_and(|one| one.lefttree != plan.plan));
+            .filter(|one| plan_tree::nodes(core::iter::once(*one)).all(|node| node != plan.plan));
         // Triggers and RETURNING run between its rows, and may change settings that stable functions read.
-        let may_differ = match taker.runs_functions() {
+        let may_differ = match taker.runs_functions(query) {
             true => pg_sys::contain_mutable_functions,
             false => pg_sys::contain_volatile_functions,
         };
@@ -115,10 +118,9 @@ impl ReadAhead {
     /// Reads the first rows of a plan, and asks for them. `None`, and no further row is read, if that is needless or would show.
     ///
     /// # Safety
-    /// The plan is right below `taker`, and has just given its `first` row, in the memory of its query. That is known if
-    /// `taker` is its top.
+    /// The plan is right below `taker`, and has just given its `first` row, in the memory of its query.
     pub(super) unsafe fn claim(
-        (plan, taker, query): (*mut pg_sys::PlanState, Taker, Option<&pg_sys::QueryDesc>),
+        (plan, taker, query): (*mut pg_sys::PlanState, Taker, &pg_sys::QueryDesc),
         first: *mut TupleTableSlot,
         next: impl Fn() -> Option<*mut TupleTableSlot>,
         readers: Readers<'_>,
@@ -127,15 +129,18 @@ impl ReadAhead {
         unsafe {
             let may_meet = |row: &Coming| {
                 row.is_contested(readers)
-                    && !query.is_some_and(|query| lookups::reads_one_row(query, row.table))
+                    && !(taker.is_top_of(query) && lookups::reads_one_row(query, row.table))
             };
-            let takes_all = matches!(taker, Taker::Changes(_))
-                || query.is_some_and(statement_hooks::runs_to_its_end);
-            if !takes_all
+            let wanted = match taker {
+                Taker::Changes(_) => demand::ALL,
+                Taker::Locks(state) => demand::of(state.cast(), query)?,
+                Taker::Inserts(_) | Taker::Merges => return None,
+            };
+            if wanted < 2
                 || !plan_tree::nodes(core::iter::once((*plan).plan))
                     .any(|node| goes_by_places(node))
                 || !taker.coming(first).first().is_some_and(may_meet)
-                || !is_possible(&*plan, taker, first)
+                || !is_possible((&*plan, taker, query), first)
             {
                 return None;
             }
@@ -150,7 +155,7 @@ impl ReadAhead {
                 let copy = pg_sys::ExecCopySlotMinimalTuple(row);
                 bytes += (*copy).t_len as usize;
                 rows.push_back(copy);
-                rows.len() < MOST_ROWS && bytes < MOST_BYTES
+                (rows.len() as u64) < wanted.min(MOST_ROWS) && bytes < MOST_BYTES
             });
             let had = (callbacks().rows_locked)();
             preclaim::lock_all(&coming, had, readers);

@@ -19,29 +19,32 @@ pub(super) enum Taker {
 }
 
 impl Taker {
-    /// Whether it may fire triggers or call volatile functions between two rows.
+    /// Whether the query has nothing above it.
+    pub(super) fn is_top_of(self, query: &pg_sys::QueryDesc) -> bool {
+        match self {
+            Self::Changes(state) | Self::Inserts(state) => query.planstate == state.cast(),
+            Self::Locks(state) => query.planstate == state.cast(),
+            Self::Merges => false,
+        }
+    }
+
+    /// Whether triggers or volatile functions may run between two of its rows.
     ///
     /// # Safety
     /// Its query runs.
-    pub(super) unsafe fn runs_functions(self) -> bool {
-        let Self::Changes(state) = self else { return false };
-        // SAFETY: the caller's promise; it has so many open tables.
+    pub(super) unsafe fn runs_functions(self, query: &pg_sys::QueryDesc) -> bool {
+        // SAFETY: the caller's promise; the tag says what the top is.
         unsafe {
-            let (plan, deletes) = (
-                &*(*state).ps.plan.cast::<pg_sys::ModifyTable>(),
-                (*state).operation == CmdType::CMD_DELETE,
-            );
-            let tables =
-                core::slice::from_raw_parts((*state).resultRelInfo, (*state).mt_nrels as usize);
-            let top = (*(*(*state).ps.state).es_plannedstmt).planTree;
-            // A row that moves fires the triggers of its new partition.
-            plan.partColsUpdated
-                || tables.iter().any(|table| has_before_trigger(table, deletes))
-                || pg_sys::contain_volatile_functions(plan.returningLists.cast())
-                // Within WITH, the query around it goes on with each row.
-                || top != (*state).ps.plan && plan_tree::nodes(core::iter::once(top))
-                    .flat_map(|node| [(*node).targetlist, (*node).qual])
-                    .any(|expressions| pg_sys::contain_volatile_functions(expressions.cast()))
+            if matches!(self, Self::Changes(state) if change_runs_functions(state)) {
+                return true;
+            }
+            // The query around it goes on with each row.
+            !self.is_top_of(query)
+                && ((*query.planstate).type_ == pg_sys::NodeTag::T_ModifyTableState
+                    && change_runs_functions(query.planstate.cast())
+                    || plan_tree::all(&*query.plannedstmt)
+                        .flat_map(|node| [(*node).targetlist, (*node).qual])
+                        .any(|expressions| pg_sys::contain_volatile_functions(expressions.cast())))
         }
     }
 
@@ -69,6 +72,28 @@ impl Taker {
                 Self::Inserts(_) | Self::Merges => Vec::new(),
             }
         }
+    }
+}
+
+/// Whether it may fire triggers or call volatile functions for a row.
+///
+/// # Safety
+/// Its query runs.
+unsafe fn change_runs_functions(state: *mut pg_sys::ModifyTableState) -> bool {
+    // SAFETY: the caller's promise; it has so many open tables.
+    unsafe {
+        let plan = &*(*state).ps.plan.cast::<pg_sys::ModifyTable>();
+        let tables =
+            core::slice::from_raw_parts((*state).resultRelInfo, (*state).mt_nrels as usize);
+        let deletes = match (*state).operation {
+            CmdType::CMD_DELETE => true,
+            CmdType::CMD_UPDATE => false,
+            _ => return true,
+        };
+        // A row that moves fires the triggers of its new partition.
+        plan.partColsUpdated
+            || tables.iter().any(|table| has_before_trigger(table, deletes))
+            || pg_sys::contain_volatile_functions(plan.returningLists.cast())
     }
 }
 

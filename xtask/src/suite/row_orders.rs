@@ -46,6 +46,7 @@ fn equal_statements_take_turns(a: &Arena) -> Result<()> {
                  UPDATE {table} SET v = 1 WHERE v = 0"),
             format!("DELETE FROM {table} USING generate_series(0, 0) g WHERE v = g"),
             format!("SELECT FROM {table} LIMIT 5 FOR UPDATE"),
+            format!("TABLE {table} ORDER BY v::text, u LIMIT 5 FOR UPDATE"),
             format!("SELECT FROM {table} OFFSET 4 LIMIT 1 FOR UPDATE"),
             format!("SELECT count(*) FROM (TABLE {table} FOR UPDATE) locked"),
             format!("DO 'DECLARE r record; BEGIN FOR r IN TABLE {table} FOR UPDATE LOOP END LOOP; END'"),
@@ -124,6 +125,12 @@ fn reading_ahead_changes_no_result(a: &Arena) -> Result<()> {
         let passed_on = flat(&one.run(&format!("BEGIN; SET LOCAL ro.last = 0; {sql}"))?);
         ensure!(passed_on == "0,1;1,2", "{sql}: {passed_on}");
         one.run("ROLLBACK")?;
+    }
+    for order in ["-id", "id / 2 DESC, v"] {
+        let sorted = flat(&one.run(&format!(
+            "SELECT id / 2 FROM ro_ahead WHERE id < 6 ORDER BY {order} FOR UPDATE"
+        ))?);
+        ensure!(sorted == "2;2;1;1;0", "by {order}: {sorted}");
     }
     fails(&one, "UPDATE ro_ahead SET v = 1 / (id - 3)", "22012")?;
     // These take so many rows, and would fail at the fourth.

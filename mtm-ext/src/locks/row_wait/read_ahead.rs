@@ -6,7 +6,7 @@ use super::taker::Taker;
 use crate::pg::callbacks::callbacks;
 use crate::pg::index_state::IndexState;
 use crate::pg::parse::{cells, tag};
-use crate::pg::plan_tree;
+use crate::pg::{compat, plan_tree};
 use crate::rows::lookups;
 use pgrx::pg_sys::{self, NodeTag, TupleTableSlot};
 use std::collections::VecDeque;
@@ -46,7 +46,7 @@ unsafe fn is_possible(
             false => pg_sys::contain_volatile_functions,
         };
         // The server's expressions expect the same kind of slot each time.
-        (*first).tts_ops == &raw const pg_sys::TTSOpsVirtual
+        ((*first).tts_ops == &raw const pg_sys::TTSOpsVirtual || sorted_by(plan).is_some())
             && !plan_tree::nodes(subplans.chain([plan.plan]))
                 .any(|node| has_effects(node, may_differ))
             && cells(statement.rowMarks).all(|cell| {
@@ -81,6 +81,39 @@ unsafe fn goes_by_places(plan: *mut pg_sys::Plan) -> bool {
             || IndexState::of(index).is_some_and(|index| {
                 !index.is_unique || cells(conditions).count() < index.nullable_columns
             })
+    }
+}
+
+/// The columns of its rows, from 1, by which a node sorts them.
+///
+/// # Safety
+/// It is part of a plan that runs.
+unsafe fn sorted_by(plan: &pg_sys::PlanState) -> Option<&[i16]> {
+    let sorts = matches!(plan.type_, NodeTag::T_SortState | NodeTag::T_IncrementalSortState);
+    // SAFETY: the plans of both begin with a Sort, which has so many columns.
+    sorts.then(|| unsafe {
+        let sort = &*plan.plan.cast::<pg_sys::Sort>();
+        core::slice::from_raw_parts(sort.sortColIdx, sort.numCols as usize)
+    })
+}
+
+/// Whether two rows have the same bytes in these columns.
+///
+/// # Safety
+/// They are of one plan, which has such columns.
+unsafe fn are_tied(rows: [*mut TupleTableSlot; 2], columns: &[i16]) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe {
+        rows.into_iter().for_each(|row| pg_sys::slot_getallattrs(row));
+        let attributes = compat::attributes((*rows[0]).tts_tupleDescriptor);
+        columns.iter().map(|column| *column as usize - 1).all(|at| {
+            let (by_value, length) = (attributes[at].attbyval, attributes[at].attlen.into());
+            match rows.map(|row| (!*(*row).tts_isnull.add(at)).then(|| *(*row).tts_values.add(at)))
+            {
+                [Some(one), Some(other)] => compat::datum_image_eq(one, other, by_value, length),
+                [one, other] => one.is_none() && other.is_none(),
+            }
+        })
     }
 }
 
@@ -150,7 +183,13 @@ impl ReadAhead {
                 (*first).tts_ops,
             );
             let (mut rows, mut bytes, mut coming) = (VecDeque::new(), 0, Vec::new());
+            // Sorted rows come in the same order on all nodes, but for ties.
+            let mut ordered_by = sorted_by(&*plan);
             let is_complete = core::iter::once(first).chain(core::iter::from_fn(next)).all(|row| {
+                if let Some((columns, last)) = ordered_by.zip(rows.back()) {
+                    pg_sys::ExecForceStoreMinimalTuple(*last, slot, false);
+                    ordered_by.take_if(|_| are_tied([slot, row], columns));
+                }
                 coming.extend(taker.coming(row));
                 let copy = pg_sys::ExecCopySlotMinimalTuple(row);
                 bytes += (*copy).t_len as usize;
@@ -158,7 +197,9 @@ impl ReadAhead {
                 (rows.len() as u64) < wanted.min(MOST_ROWS) && bytes < MOST_BYTES
             });
             let had = (callbacks().rows_locked)();
-            preclaim::lock_all(&coming, had, readers);
+            if ordered_by.is_none() {
+                preclaim::lock_all(&coming, had, readers);
+            }
             Some(Self { rows, slot, is_complete, had })
         }
     }

@@ -257,10 +257,13 @@ unsafe extern "C-unwind" fn advance(plan: *mut pg_sys::PlanState) -> Execute {
     let known = with_watched(plan, |watched| {
         let is_ahead = watched.ahead.as_ref().is_some_and(ReadAhead::is_due);
         let next = if is_ahead { next_ahead } else { watched.next };
-        watched.ahead.take_if(|_| !is_ahead);
-        (next, watched.taker, core::mem::take(&mut watched.offered))
+        let spent = watched.ahead.take_if(|_| !is_ahead);
+        (next, watched.taker, core::mem::take(&mut watched.offered), spent)
     });
-    let (next, taker, offered) = known.expect("a plan is watched as long as it is there");
+    let (next, taker, offered, spent) = known.expect("a plan is watched as long as it is there");
+    if let Some(ahead) = spent {
+        ahead.end();
+    }
     // SAFETY: the plan runs.
     for row in offered.iter().filter(|row| row.progress == unsafe { progress(plan) }) {
         // SAFETY: it has read these rows.

@@ -13,6 +13,7 @@ checks!("row_orders":
     reading_ahead_changes_no_result,
     a_trigger_of_the_new_partition_runs_between_rows,
     errors_keep_their_fields,
+    a_limit_leaves_a_skipped_row_free,
     who_waits_midway_leaves_later_rows_free,
     who_waits_to_change_a_key_has_no_weaker_lock,
     a_row_that_no_longer_matches_is_only_held,
@@ -121,6 +122,8 @@ fn reading_ahead_changes_no_result(a: &Arena) -> Result<()> {
         format!(
             "SELECT {pass_on} FROM (SELECT id, current_setting('ro.last') v FROM ro_ahead WHERE id < 3 FOR UPDATE) locked"
         ),
+        "SELECT v, set_config FROM (SELECT id, current_setting('ro.last') v FROM ro_ahead WHERE id < 3 FOR UPDATE) locked,
+             set_config('ro.last', id::text, true)".into(),
     ] {
         let passed_on = flat(&one.run(&format!("BEGIN; SET LOCAL ro.last = 0; {sql}"))?);
         ensure!(passed_on == "0,1;1,2", "{sql}: {passed_on}");
@@ -132,6 +135,11 @@ fn reading_ahead_changes_no_result(a: &Arena) -> Result<()> {
         ))?);
         ensure!(sorted == "2;2;1;1;0", "by {order}: {sorted}");
     }
+    let last = one.one(
+        "BEGIN; DECLARE scrolled SCROLL CURSOR FOR SELECT * FROM (SELECT id FROM ro_ahead WHERE id < 6 FOR UPDATE) locked;
+         FETCH LAST scrolled; ROLLBACK",
+    )?;
+    ensure!(last == "5", "the last row is {last}");
     fails(&one, "UPDATE ro_ahead SET v = 1 / (id - 3)", "22012")?;
     // These take so many rows, and would fail at the fourth.
     let all = "FROM ro_ahead WHERE 1 / (id - 4) < 9 AND id < 9 FOR UPDATE";
@@ -212,6 +220,16 @@ fn who_waits_to_change_a_key_has_no_weaker_lock(a: &Arena) -> Result<()> {
         Ok(two.run("UPDATE ro_weaker SET v = 1 WHERE id = 2; COMMIT").map(drop)?)
     })??;
     Ok(())
+}
+
+fn a_limit_leaves_a_skipped_row_free(a: &Arena) -> Result<()> {
+    table(a, "ro_limited")?;
+    table(a, "ro_joined")?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    two.run("BEGIN; DELETE FROM ro_limited WHERE id = 1")?;
+    let sql = "BEGIN; SET LOCAL enable_indexscan = off; SELECT FROM ro_limited JOIN ro_joined USING (id) LIMIT 3 FOR UPDATE";
+    while_waits(a, 1, &one, sql, || Ok(two.run("COMMIT").map(drop)?))??;
+    Ok(two.run("SELECT FROM ro_joined WHERE id = 1 FOR UPDATE NOWAIT").map(drop)?)
 }
 
 fn errors_keep_their_fields(a: &Arena) -> Result<()> {

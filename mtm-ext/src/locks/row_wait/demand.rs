@@ -14,8 +14,14 @@ pub(super) const ALL: u64 = u64::MAX;
 /// The node belongs to this query, and has been asked for its first row.
 pub(super) unsafe fn of(node: *mut PlanState, query: &pg_sys::QueryDesc) -> Option<u64> {
     let wanted = Some(statement_hooks::rows_wanted(query)?).filter(|count| *count != 0);
+    let scrolls = (pg_sys::EXEC_FLAG_BACKWARD | pg_sys::EXEC_FLAG_REWIND).cast_signed();
     // SAFETY: the caller's promise.
-    unsafe { below(node, query.planstate, wanted.unwrap_or(ALL)) }
+    unsafe {
+        if (*query.estate).es_top_eflags & scrolls != 0 {
+            return None;
+        }
+        below(node, query.planstate, wanted.unwrap_or(ALL))
+    }
 }
 
 /// The same, if so many are `wanted` of a node `above`. It looks only at children that run once.

@@ -8,6 +8,7 @@ use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::{proc, timeouts};
 use crate::transaction::statement_hooks;
 use mtm_node::lock_manager::{Purpose, Row, Strength};
+use pgrx::itemptr::item_pointer_get_both;
 use pgrx::pg_sys::{self, ItemPointerData, TransactionId, XLTW_Oper};
 
 /// So often a statement begins anew, before it takes its rows as they come.
@@ -30,6 +31,13 @@ pub(super) struct Coming {
     pub(super) purpose: Purpose,
     /// What the server would wait to do.
     pub(super) operation: XLTW_Oper::Type,
+}
+
+impl PartialEq for Coming {
+    fn eq(&self, other: &Self) -> bool {
+        let [one, other] = [self, other].map(|row| (row.table, item_pointer_get_both(row.place)));
+        one == other
+    }
 }
 
 /// Lends the reader of a table.

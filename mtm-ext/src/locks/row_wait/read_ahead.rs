@@ -40,15 +40,22 @@ unsafe fn is_possible(
         // It may run any of them, but for the one that takes its rows.
         let subplans = plan_tree::plans(statement.subplans)
             .filter(|one| plan_tree::nodes(core::iter::once(*one)).all(|node| node != plan.plan));
+        // The query around it goes on with each row, and may be slow: one server would not have locked the others yet.
+        let is_driven = !taker.is_top_of(query)
+            && plan_tree::all(statement)
+                .any(|node| computes(node, pg_sys::contain_volatile_functions));
+        if is_driven && matches!(taker, Taker::Locks(_)) {
+            return false;
+        }
         // Triggers and RETURNING run between its rows, and may change settings that stable functions read.
-        let may_differ = match taker.runs_functions(query) {
+        let may_differ = match is_driven || taker.runs_functions(query) {
             true => pg_sys::contain_mutable_functions,
             false => pg_sys::contain_volatile_functions,
         };
         // The server's expressions expect the same kind of slot each time.
         ((*first).tts_ops == &raw const pg_sys::TTSOpsVirtual || sorted_by(plan).is_some())
             && !plan_tree::nodes(subplans.chain([plan.plan]))
-                .any(|node| has_effects(node, may_differ))
+                .any(|node| has_effects(&*node) || computes(node, may_differ))
             && cells(statement.rowMarks).all(|cell| {
                 let mark = &*cell.ptr_value.cast::<pg_sys::PlanRowMark>();
                 mark.waitPolicy == pg_sys::LockWaitPolicy::LockWaitBlock
@@ -117,11 +124,20 @@ unsafe fn are_tied(rows: [*mut TupleTableSlot; 2], columns: &[i16]) -> bool {
     }
 }
 
-/// Whether a node may do more than read with the query's snapshot, or has expressions whose values `may_differ` later.
+/// Whether a node may do more than read with the query's snapshot.
+fn has_effects(plan: &pg_sys::Plan) -> bool {
+    use NodeTag::{T_CustomScan, T_ForeignScan, T_LockRows, T_ModifyTable, T_TableFuncScan};
+    matches!(
+        plan.type_,
+        T_ModifyTable | T_LockRows | T_ForeignScan | T_CustomScan | T_TableFuncScan
+    )
+}
+
+/// Whether a node has expressions whose values `may_differ` later.
 ///
 /// # Safety
 /// It is part of a plan.
-unsafe fn has_effects(
+unsafe fn computes(
     plan: *mut pg_sys::Plan,
     may_differ: unsafe fn(*mut pg_sys::Node) -> bool,
 ) -> bool {
@@ -134,11 +150,6 @@ unsafe fn has_effects(
             NodeTag::T_FunctionScan => (*plan.cast::<pg_sys::FunctionScan>()).functions.cast(),
             NodeTag::T_ValuesScan => (*plan.cast::<pg_sys::ValuesScan>()).values_lists.cast(),
             NodeTag::T_Result => (*plan.cast::<pg_sys::Result>()).resconstantqual,
-            NodeTag::T_ModifyTable
-            | NodeTag::T_LockRows
-            | NodeTag::T_ForeignScan
-            | NodeTag::T_CustomScan
-            | NodeTag::T_TableFuncScan => return true,
             _ => core::ptr::null_mut(),
         };
         [own, (*plan).qual.cast(), (*plan).targetlist.cast()]
@@ -186,11 +197,15 @@ impl ReadAhead {
             // Sorted rows come in the same order on all nodes, but for ties.
             let mut ordered_by = sorted_by(&*plan);
             let is_complete = core::iter::once(first).chain(core::iter::from_fn(next)).all(|row| {
-                if let Some((columns, last)) = ordered_by.zip(rows.back()) {
+                let locked = taker.coming(row);
+                // A join may give one row several times.
+                if let Some((columns, last)) = ordered_by.zip(rows.back())
+                    && !coming.ends_with(&locked)
+                {
                     pg_sys::ExecForceStoreMinimalTuple(*last, slot, false);
                     ordered_by.take_if(|_| are_tied([slot, row], columns));
                 }
-                coming.extend(taker.coming(row));
+                coming.extend(locked);
                 let copy = pg_sys::ExecCopySlotMinimalTuple(row);
                 bytes += (*copy).t_len as usize;
                 rows.push_back(copy);
@@ -209,13 +224,18 @@ impl ReadAhead {
         self.is_complete || !self.rows.is_empty()
     }
 
+    /// Frees what is left of its rows, as of one that a join has skipped.
+    pub(super) fn end(&self) {
+        (callbacks().drop_preclaims)(self.had);
+    }
+
     /// That row; null at the end.
     ///
     /// # Safety
     /// The query still runs.
     pub(super) unsafe fn pop(&mut self) -> *mut TupleTableSlot {
         let Some(row) = self.rows.pop_front() else {
-            (callbacks().drop_preclaims)(self.had);
+            self.end();
             return core::ptr::null_mut();
         };
         // SAFETY: the caller's promise; the copy outlives its use in the slot.

@@ -4,7 +4,6 @@ use super::marked_rows;
 use super::preclaim::Coming;
 use super::row_names::hidden;
 use crate::locks::shared_rows;
-use crate::pg::plan_tree;
 use mtm_node::lock_manager::{Purpose, Strength};
 use pgrx::pg_sys::{self, CmdType, Oid, TupleTableSlot, XLTW_Oper};
 
@@ -28,23 +27,17 @@ impl Taker {
         }
     }
 
-    /// Whether triggers or volatile functions may run between two of its rows.
+    /// Whether it, or the top of its query, may fire triggers or call volatile functions between two rows.
     ///
     /// # Safety
-    /// Its query runs.
+    /// That query runs.
     pub(super) unsafe fn runs_functions(self, query: &pg_sys::QueryDesc) -> bool {
         // SAFETY: the caller's promise; the tag says what the top is.
         unsafe {
-            if matches!(self, Self::Changes(state) if change_runs_functions(state)) {
-                return true;
-            }
-            // The query around it goes on with each row.
-            !self.is_top_of(query)
-                && ((*query.planstate).type_ == pg_sys::NodeTag::T_ModifyTableState
+            matches!(self, Self::Changes(state) if change_runs_functions(state))
+                || !self.is_top_of(query)
+                    && (*query.planstate).type_ == pg_sys::NodeTag::T_ModifyTableState
                     && change_runs_functions(query.planstate.cast())
-                    || plan_tree::all(&*query.plannedstmt)
-                        .flat_map(|node| [(*node).targetlist, (*node).qual])
-                        .any(|expressions| pg_sys::contain_volatile_functions(expressions.cast())))
         }
     }
 

@@ -39,7 +39,8 @@ fn equal_statements_take_turns(a: &Arena) -> Result<()> {
         for sql in [
             format!("TABLE {table} FOR UPDATE"),
             format!(
-                "WITH gone AS (DELETE FROM {table} RETURNING id) INSERT INTO {table} SELECT -id FROM gone"
+                "WITH gone AS (DELETE FROM {table} WHERE v < length(now()::text) RETURNING id)
+                 INSERT INTO {table} SELECT -id FROM gone"
             ),
             format!("SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off;
                  UPDATE {table} SET v = 1 WHERE u IS NULL AND v = 0"),

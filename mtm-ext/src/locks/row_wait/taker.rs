@@ -5,7 +5,7 @@ use super::preclaim::Coming;
 use super::row_names::hidden;
 use crate::locks::shared_rows;
 use mtm_node::lock_manager::{Purpose, Strength};
-use pgrx::pg_sys::{self, CmdType, Oid, TupleTableSlot, XLTW_Oper};
+use pgrx::pg_sys::{self, CmdType, NodeTag, Oid, TupleTableSlot, XLTW_Oper};
 
 /// Who takes the rows of a plan.
 #[derive(Clone, Copy, Debug)]
@@ -27,17 +27,19 @@ impl Taker {
         }
     }
 
-    /// Whether it, or the top of its query, may fire triggers or call volatile functions between two rows.
+    /// Whether the change that its rows are for may fire triggers or call volatile functions between two rows.
     ///
     /// # Safety
     /// That query runs.
     pub(super) unsafe fn runs_functions(self, query: &pg_sys::QueryDesc) -> bool {
         // SAFETY: the caller's promise; the tag says what the top is.
         unsafe {
-            matches!(self, Self::Changes(state) if change_runs_functions(state))
-                || !self.is_top_of(query)
-                    && (*query.planstate).type_ == pg_sys::NodeTag::T_ModifyTableState
-                    && change_runs_functions(query.planstate.cast())
+            match (self, (*query.planstate).type_) {
+                (Self::Changes(state), _) => change_runs_functions(state),
+                _ if (*query.plannedstmt).hasModifyingCTE => true,
+                (_, NodeTag::T_ModifyTableState) => change_runs_functions(query.planstate.cast()),
+                _ => false,
+            }
         }
     }
 

@@ -20,6 +20,7 @@ mod optimistic;
 mod preclaim;
 mod read_ahead;
 mod row_names;
+mod row_order;
 mod spans;
 mod taker;
 mod turns;

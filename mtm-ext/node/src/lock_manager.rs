@@ -37,7 +37,7 @@ use crate::place_set::PlaceSet;
 use batches::Loans;
 use held::{Held, Pool};
 use mtm_core::{Instant, MAX_NODES, NodeId, NodeSet};
-use optimistic::{Stripes, closed_by};
+use optimistic::{RoundTrip, Stripes, closed_by};
 use proxies::Part;
 
 /// What searches for deadlocks leave at somebody who waits.
@@ -249,6 +249,7 @@ pub struct Shared {
     proxies: PlaceSet,
     /// The places whose transactions have wanted a row. No other one has a lock, a wish or a loan.
     active: PlaceSet,
+    round_trip: RoundTrip,
 }
 
 impl Shared {
@@ -262,6 +263,7 @@ impl Shared {
         lockers: PlaceSet::EMPTY,
         proxies: PlaceSet::EMPTY,
         active: PlaceSet::EMPTY,
+        round_trip: RoundTrip::LONGEST,
     };
 
     /// From this place on nobody is `waiting`. The first ones are used first.

@@ -727,12 +727,28 @@ fn a_full_pool_leaves_each_process_its_own_locks() {
 
 #[test]
 fn single_updates_of_all_nodes_ask_seldom_unless_they_lose_often() {
-    for (every, expected) in [(1_000, 0..150), (20, 0..150), (2, 1_500..3_000), (1, 2_500..3_000)] {
+    const NEAR_US: u64 = 500;
+    const FAR_US: u64 = 50_000;
+    for (round_trip_us, every, expected) in [
+        (FAR_US, 1_000, 0..150),
+        (FAR_US, 20, 0..150),
+        (FAR_US, 2, 1_500..3_000),
+        (FAR_US, 1, 2_500..3_000),
+        (NEAR_US, 200, 0..150),
+        (NEAR_US, 20, 1_000..3_000),
+        (0, 1_000, 0..150),
+    ] {
         let (mut world, mut rng) = (World::new(1, 3, 1, false), Rng::new(1));
+        for turn in 0..300 {
+            world.manager(turn % 3).note_round_trip(round_trip_us);
+        }
         let asks =
             |turn: &usize| world.single_asks(turn % 3, rng.below(1 << 20), rng.below(every) == 0);
         let asked = (0..3_000).filter(asks).count();
-        assert!(expected.contains(&asked), "{asked} have asked where one of {every} loses");
+        assert!(
+            expected.contains(&asked),
+            "{asked} have asked for {round_trip_us} µs where one of {every} loses"
+        );
     }
 }
 

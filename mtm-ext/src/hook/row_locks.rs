@@ -123,10 +123,17 @@ impl Wait {
 
     fn run(mut self, me: usize, is_lost: IsLost<'_>) -> Got {
         let gives_up = self.policy.patience_us().map(|us| self.begun.plus_us(us));
+        let mut has_met = false;
         loop {
-            let others = shmem::other_members();
-            let (standing, request) =
-                shmem::row_locks(|locks| (locks.look(me, others), locks.request(me)));
+            let (others, waited_us) = (shmem::other_members(), proc::now().since(self.begun));
+            let (standing, request) = shmem::row_locks(|locks| {
+                let standing = locks.look(me, others);
+                if standing == Standing::Has && !has_met && !others.is_empty() {
+                    locks.note_round_trip(waited_us);
+                }
+                (standing, locks.request(me))
+            });
+            has_met |= matches!(standing, Standing::Waits(_, busy) if !busy.is_empty());
             if let Some(request) = request.filter(|request| *request != self.request) {
                 // Somebody has passed it, or it goes first.
                 (self.request, self.ask) = (request, proc::now());

@@ -69,8 +69,8 @@ fn the_loser_is_executed_again(a: &Arena) -> Result<()> {
     let mut n = 0;
     for way in ways {
         until_lost(a, || {
-            // Answers for other rows open the stripes.
-            for (id, session) in (2..=9).zip([&one, &two].into_iter().cycle()) {
+            // Answers for other rows open the stripes, and so many pay for the last conflict.
+            for (id, session) in (2..=9).zip([&one, &two].into_iter().cycle()).cycle().take(160) {
                 session.run(&format!("UPDATE o_met SET n = 0 WHERE shop = 'a' AND id = {id}"))?;
             }
             let (first, second) = Arena::both(|| way(&one), || way(&two));
@@ -83,18 +83,26 @@ fn the_loser_is_executed_again(a: &Arena) -> Result<()> {
     a.expect("SELECT sum(n) FROM o_met", &n.to_string())
 }
 
-/// Beside single updates run transactions that no server could repeat, though each begins with one.
+/// After some conflicts in a table everybody asks, so each round has a new one.
 fn nobody_else_loses(a: &Arena) -> Result<()> {
-    const UPDATE: &str = "UPDATE o_mixed SET n = n + 1 WHERE id = :id;";
+    let mut tables = (0..).map(|round| format!("o_mixed_{round}"));
+    until_lost(a, || tables.by_ref().take(5).try_for_each(|table| mix(a, &table)))
+}
+
+/// Beside single updates run transactions that no server could repeat, though each begins with one.
+fn mix(a: &Arena, table: &str) -> Result<()> {
     a.run(
         1,
-        "CREATE TABLE o_mixed (id int PRIMARY KEY, n int);
-         INSERT INTO o_mixed SELECT id, 0 FROM generate_series(1, 60) id",
+        &format!(
+            "CREATE TABLE {table} (id int PRIMARY KEY, n int);
+             INSERT INTO {table} SELECT id, 0 FROM generate_series(1, 60) id"
+        ),
     )?;
+    let update = format!("UPDATE {table} SET n = n + 1 WHERE id = :id;");
     let scripts = [
-        UPDATE.to_owned(),
-        format!("BEGIN;\n{UPDATE}\nCOMMIT;"),
-        format!("\\startpipeline\n{UPDATE}\nSELECT 1;\n\\endpipeline"),
+        update.clone(),
+        format!("BEGIN;\n{update}\nCOMMIT;"),
+        format!("\\startpipeline\n{update}\nSELECT 1;\n\\endpipeline"),
     ];
     let mut files = Vec::new();
     for (at, (script, weight)) in scripts.iter().zip([4, 1, 1]).enumerate() {
@@ -102,23 +110,15 @@ fn nobody_else_loses(a: &Arena) -> Result<()> {
         std::fs::write(&file, format!("\\set id random(1, 60)\n{script}\n"))?;
         files.push(format!("--file={}@{weight}", file.display()));
     }
-    let mut n = 0;
-    until_lost(a, || {
-        n += 1000 * a.ids().len();
-        a.cluster.each(|node| {
-            let mut pgbench = crate::host::client("pgbench");
-            pgbench.args(["-n", "-c", "2", "-t", "500", "-M", "prepared", "--verbose-errors"]);
-            let output = pgbench.args(&files).arg(node.conninfo()).output()?;
-            let said = String::from_utf8_lossy(&output.stdout);
-            ensure!(
-                said.contains("processed: 1000/1000"),
-                "{}",
-                String::from_utf8_lossy(&output.stderr)
-            );
-            Ok(())
-        })
+    a.cluster.each(|node| {
+        let mut pgbench = crate::host::client("pgbench");
+        pgbench.args(["-n", "-c", "2", "-t", "100", "-M", "prepared", "--verbose-errors"]);
+        let output = pgbench.args(&files).arg(node.conninfo()).output()?;
+        let said = String::from_utf8_lossy(&output.stdout);
+        ensure!(said.contains("processed: 200/200"), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
     })?;
-    a.expect("SELECT sum(n) FROM o_mixed", &n.to_string())
+    a.expect(&format!("SELECT sum(n) FROM {table}"), &(200 * a.ids().len()).to_string())
 }
 
 fn who_may_wait_for_more_asks(a: &Arena) -> Result<()> {

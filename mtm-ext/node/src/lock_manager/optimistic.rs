@@ -9,10 +9,30 @@ use mtm_core::{Instant, MAX_NODES, NodeId, NodeSet};
 
 /// How an optimistic lock has its row.
 const STRENGTH: Strength = Strength::NoKeyUpdate;
-/// A conflict costs about as much as so many requests.
-const CONFLICT_COST: u8 = 8;
+/// A conflict holds up two groups and who comes behind them, for about so long together.
+const CONFLICT_US: u32 = 20_000;
 /// With more debt everybody asks.
-const CREDIT: u8 = 8 * CONFLICT_COST;
+const CREDIT_US: u32 = 8 * CONFLICT_US;
+/// Conflicts that have ceased are soon forgotten.
+const MOST_DEBT_US: u32 = 2 * CREDIT_US;
+
+/// How long a request usually takes that meets nobody, in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RoundTrip(u32);
+
+impl RoundTrip {
+    /// Between nodes that are farther apart conflicts take longer, too.
+    pub(super) const LONGEST: Self = Self(CONFLICT_US / 8);
+    /// A request also costs processor time on all nodes.
+    const SHORTEST: Self = Self(CONFLICT_US / 80);
+    /// The last one is such a part of the usual one.
+    const SMOOTHING: u32 = 8;
+
+    fn note(&mut self, us: u64) {
+        let last = us.clamp(Self::SHORTEST.0.into(), Self::LONGEST.0.into()) as u32;
+        self.0 = (self.0 * (Self::SMOOTHING - 1) + last) / Self::SMOOTHING;
+    }
+}
 
 /// The stripe that this lock closes for optimistic ones, as a set.
 pub(super) const fn closed_by(row: Row, strength: Strength) -> u64 {
@@ -30,12 +50,12 @@ pub(super) struct Stripes {
     /// All are closed a while after this: nobody asks a node that is away.
     since: Instant,
     /// What conflicts have cost lately, less the requests that could be saved.
-    debt: u8,
+    debt_us: u32,
 }
 
 impl Stripes {
     pub(super) const CLOSED: Self =
-        Self { open: [0; MAX_NODES as usize], since: Instant(0), debt: 0 };
+        Self { open: [0; MAX_NODES as usize], since: Instant(0), debt_us: 0 };
 
     pub(super) const fn open(&mut self, node: NodeId, stripes: u64) {
         self.open[node.index()] |= stripes;
@@ -53,17 +73,17 @@ impl Stripes {
     }
 
     /// A transaction has met one of another node.
-    pub(super) const fn conflict(&mut self) {
-        self.debt = self.debt.saturating_add(CONFLICT_COST);
+    pub(super) fn conflict(&mut self) {
+        self.debt_us = MOST_DEBT_US.min(self.debt_us + CONFLICT_US);
     }
 
-    fn admit(&mut self, row: Row, nodes: NodeSet, now: Instant) -> bool {
+    fn admit(&mut self, row: Row, nodes: NodeSet, saved: RoundTrip, now: Instant) -> bool {
         if now.since(self.since) > UNUSED_US {
-            *self = Self { since: now, debt: self.debt, ..Self::CLOSED };
+            *self = Self { since: now, debt_us: self.debt_us, ..Self::CLOSED };
         }
-        self.debt = self.debt.saturating_sub(1);
+        self.debt_us = self.debt_us.saturating_sub(saved.0);
         let stripe = closed_by(row, STRENGTH);
-        self.debt <= CREDIT && nodes.iter().all(|node| self.open[node.index()] & stripe != 0)
+        self.debt_us <= CREDIT_US && nodes.iter().all(|node| self.open[node.index()] & stripe != 0)
     }
 }
 
@@ -79,12 +99,19 @@ impl LockManager<'_> {
     ) -> Wish {
         let wish = self.want(at, row, (STRENGTH, Purpose::Change), others, now);
         let Wish::Asks(_, nodes) = wish else { return wish };
-        if self.count(at) > 0 || !self.shared.table(row.table).stripes.admit(row, nodes, now) {
+        let saved = self.shared.round_trip;
+        if self.count(at) > 0 || !self.shared.table(row.table).stripes.admit(row, nodes, saved, now)
+        {
             return wish;
         }
         self.take(at, row, STRENGTH, Purpose::Change);
         (self.places[at].wanted, self.places[at].is_optimistic) = (None, true);
         Wish::Has
+    }
+
+    /// A request has met nobody, and taken so many microseconds: that is what an optimistic lock saves.
+    pub fn note_round_trip(&mut self, us: u64) {
+        self.shared.round_trip.note(us);
     }
 
     /// Whether this process has not asked for its first row, though other nodes use the table.

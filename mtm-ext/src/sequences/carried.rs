@@ -6,17 +6,20 @@ use core::cell::RefCell;
 use mtm_core::sequence::Definition;
 use mtm_node::sequence_row::SequenceRow;
 use pgrx::pg_sys::Oid;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 thread_local! {
     /// Row and user's increment of the sequences that are being altered.
     static BEFORE: RefCell<BTreeMap<u32, (SequenceRow, i64)>> = const { RefCell::new(BTreeMap::new()) };
+    /// Those of which the statement says where they go on.
+    static RESTARTED: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
 }
 
 /// Before a locked sequence is altered. One statement may do that twice; the second time it has no record.
 pub(super) fn note(relid: Oid, restarts: bool) {
     if restarts {
         BEFORE.with_borrow_mut(|all| all.remove(&relid.to_u32()));
+        RESTARTED.with_borrow_mut(|all| all.insert(relid.to_u32()));
     } else if let Some(record) = recorded(relid) {
         let before = (last_value::row(relid), record.user.increment);
         BEFORE.with_borrow_mut(|all| all.insert(relid.to_u32(), before));
@@ -35,7 +38,13 @@ pub(super) fn take(relid: Oid, new: &Definition, now: SequenceRow) -> SequenceRo
     before.filter(holds).map_or(now, |(row, _)| row)
 }
 
+/// Afterwards: whether it was told where to go on.
+pub(super) fn take_restart(relid: Oid) -> bool {
+    RESTARTED.with_borrow_mut(|all| all.remove(&relid.to_u32()))
+}
+
 /// What statements have left that failed.
 pub(super) fn forget() {
     BEFORE.take();
+    RESTARTED.take();
 }

@@ -16,6 +16,7 @@ mod exchange;
 mod last_value;
 mod pg_dump;
 pub(crate) mod position_view;
+mod series;
 mod setval;
 mod transaction_end;
 
@@ -204,6 +205,9 @@ pub(crate) fn adjust_touched(touched: &Touched, announce: bool) {
         }
         let _superuser = Superuser::begin();
         let Some(at) = adjust(relid, share) else { continue };
+        if carried::take_restart(relid) && announce {
+            series::warn_if_left(relid, at.last);
+        }
         if announce && at.called && touched.created.contains(&relid) {
             emit_about_new(relid, &standing_at(relid, at));
         }

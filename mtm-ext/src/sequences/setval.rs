@@ -1,7 +1,7 @@
 //! `setval()` for all nodes.
 
 use super::definitions::{Record, definition, recorded};
-use super::{Superuser, is_permanent_sequence, last_value, own_rows, standing_at};
+use super::{Superuser, is_permanent_sequence, last_value, own_rows, series, standing_at};
 use crate::ddl::{emit_about, emit_bound, mark_replicable, replicates};
 use crate::guc;
 use crate::pg::catalog::names;
@@ -61,6 +61,7 @@ fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
     crate::ddl::watched::check_setval();
     if replicates() && is_permanent_sequence(sequence) {
         set_everywhere(sequence, at);
+        series::warn_if_left(sequence, at.last);
     } else {
         native_setval(sequence, within_catalog(sequence, at));
     }

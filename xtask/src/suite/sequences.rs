@@ -20,7 +20,36 @@ checks!("sequences":
     added_and_changed_at_once,
     operators_of_a_user,
     blocks_by_one_large_step,
+    another_remainder_is_not_lost_silently,
 );
+
+/// As for odd and even numbers.
+fn another_remainder_is_not_lost_silently(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE SEQUENCE q_series INCREMENT 10;
+         CREATE TABLE q_series_rows(id int GENERATED ALWAYS AS IDENTITY (INCREMENT -2) PRIMARY KEY)",
+    )?;
+    let session = a.on(2)?;
+    for (sql, warns) in [
+        ("ALTER SEQUENCE q_series RESTART 7", true),
+        ("ALTER SEQUENCE q_series RESTART 21", false),
+        ("ALTER SEQUENCE q_series RESTART", false),
+        ("ALTER SEQUENCE q_series INCREMENT 20", false),
+        ("SELECT setval('q_series', 101)", false),
+        ("ALTER TABLE q_series_rows ALTER id RESTART -4", true),
+        ("ALTER TABLE q_series_rows ALTER id RESTART -5", false),
+        ("SELECT setval('q_series', 1007)", true),
+        // What the hint says.
+        ("ALTER SEQUENCE q_series START WITH 1007", false),
+    ] {
+        session.run(sql)?;
+        let said = session.notices();
+        let warnings = said.iter().filter(|one| one.contains("does not go on in steps")).count();
+        ensure!(warnings == usize::from(warns), "{sql}: {said:?}");
+    }
+    a.expect("SELECT v > 1007, v % 20 FROM nextval('q_series') v", "t,7")
+}
 
 /// As loaders reserve them.
 fn blocks_by_one_large_step(a: &Arena) -> Result<()> {

@@ -1,0 +1,30 @@
+//! Warns of a position between the values that a sequence reaches from its start. One server would go on from there in
+//! steps, as for odd and even numbers. Nodes keep to those values: their shares are made of them.
+
+use super::definitions::recorded;
+use super::{Superuser, is_whole};
+use crate::pg::catalog::qualified_name;
+use crate::pg::encoding::as_utf8;
+use crate::report;
+use pgrx::pg_sys::Oid;
+
+/// A user has moved a sequence to `value`.
+pub(super) fn warn_if_left(sequence: Oid, value: i64) {
+    let _superuser = Superuser::begin();
+    let Some(record) = recorded(sequence) else { return };
+    let user = record.user;
+    let behind = (i128::from(value) - i128::from(user.start)) % i128::from(user.increment);
+    if behind == 0 || record.share.stride() == 1 || is_whole(&user) {
+        return;
+    }
+    let name = as_utf8(&qualified_name(sequence));
+    report::warning(
+        format!("sequence {name} does not go on in steps from {value}"),
+        &format!(
+            "In a cluster its values differ from its start, {}, by multiples of {}.",
+            user.start,
+            user.increment.unsigned_abs()
+        ),
+        &format!("If the remainder matters, use ALTER SEQUENCE {name} START WITH {value}."),
+    );
+}

@@ -114,11 +114,30 @@ pub fn let_through(waiter: ProcNo, all: &[Seen]) -> bool {
         && lock_queue::pass(waiter, object, &passed, &lockers)
 }
 
+/// Lets a process that applies a transaction go before sessions that wait for clients of this node, as a VACUUM FULL.
+/// One server would not put that transaction in line, for it has the table already. Once these clients have ended
+/// nobody goes first, so the line moves on.
+fn overtake_maintenance(worker: ProcNo) {
+    if lockwait::awaited_relation(worker).is_none() {
+        return;
+    }
+    let lockwait::Obstacle::Line(lock, line) = lockwait::obstacle(worker, &[]) else { return };
+    let is_client = |at: ProcNo| !is_of_nodes(at);
+    let waits_anyway =
+        |at: &ProcNo| is_client(*at) && lockwait::next_to(*at).into_iter().any(is_client);
+    if line.iter().all(waits_anyway) {
+        let overtaken: Vec<_> = line.into_iter().map(proc::pid_of).collect();
+        lock_queue::pass_at(worker, lock, &[], &overtaken);
+    }
+}
+
 /// What a process that applies a transaction waits for, when it has passed whom it may. What lies behind a proxy is for
 /// searches for deadlocks. It ends before the processes that are `left_out`, too.
 pub fn chain(worker: ProcNo, left_out: &[ProcNo]) -> lockwait::Chain {
     let all = all();
-    let_through(worker, &all);
+    if !let_through(worker, &all) {
+        overtake_maintenance(worker);
+    }
     let left_out = left_out.iter().copied().map(proc::pid_of);
     lockwait::chain_without(worker, all.iter().map(|one| one.pid).chain(left_out))
 }

@@ -5,7 +5,7 @@ use super::arena::Arena;
 use super::checks;
 use super::concurrently::indexes;
 use super::on_the_side::owner;
-use super::row_waits::{table, while_shows};
+use super::row_waits::{table, while_shows, while_waits};
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
@@ -23,7 +23,42 @@ checks!("maintenance":
     privileges_change_beside_a_rewrite,
     writers_wait_for_a_cluster_that_marks,
     writers_wait_for_a_repair,
+    a_commit_passes_a_rewrite_that_waits,
+    rewrites_on_two_nodes_refuse_no_writer,
 );
+
+/// The reader's client may wait for that commit.
+fn a_commit_passes_a_rewrite_that_waits(a: &Arena) -> Result<()> {
+    table(a, "mt_passed")?;
+    let (reader, vacuum, writer) = (a.on(1)?, a.on(1)?, a.on(2)?);
+    reader.run("BEGIN; SELECT FROM mt_passed")?;
+    writer.run("BEGIN; SET LOCAL lock_timeout = '10s'; UPDATE mt_passed SET v = 1 WHERE id = 1")?;
+    while_waits(a, 1, &vacuum, "VACUUM FULL mt_passed", || {
+        let committed = writer.run("COMMIT");
+        reader.run("COMMIT")?;
+        Ok(committed.map(drop)?)
+    })??;
+    a.expect("SELECT sum(v) FROM mt_passed", "1")
+}
+
+/// Each waits for its own node's writer, and that one for the other node.
+fn rewrites_on_two_nodes_refuse_no_writer(a: &Arena) -> Result<()> {
+    table(a, "mt_both")?;
+    let (writers, rewriters) = ([a.on(1)?, a.on(2)?], [a.on(1)?, a.on(2)?]);
+    for sql in ["VACUUM FULL mt_both", "REINDEX TABLE mt_both"] {
+        for (id, writer) in (1..).zip(&writers) {
+            writer.run(&format!("BEGIN; UPDATE mt_both SET v = v + 1 WHERE id = {id}"))?;
+        }
+        let commit = || {
+            let (one, two) = Arena::both(|| writers[0].run("COMMIT"), || writers[1].run("COMMIT"));
+            Ok(one.and(two).map(drop)?)
+        };
+        while_waits(a, 1, &rewriters[0], sql, || {
+            Ok(while_waits(a, 2, &rewriters[1], sql, commit)?.map(drop)?)
+        })??;
+    }
+    a.expect("SELECT sum(v) FROM mt_both", "4")
+}
 
 fn cluster_marks_the_index_everywhere(a: &Arena) -> Result<()> {
     a.run(

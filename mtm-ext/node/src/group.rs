@@ -106,6 +106,11 @@ impl Groups {
         self.company.returns(who, rhythm, self.gathering.is_some(), now);
     }
 
+    /// Nobody waits for the company of sessions that wait for locks: those who gather may hold them.
+    pub fn forget(&mut self, waits_for_lock: impl Fn(i32) -> bool, now: Instant) {
+        self.company.forget(waits_for_lock, now);
+    }
+
     /// A transaction wants to be announced. It may be the one for which a leader has waited: see [`Self::to_wake`].
     pub fn arrive(&mut self, who: i32, now: Instant) -> Arrival {
         let has_room = self.has_room(now);
@@ -378,6 +383,17 @@ mod tests {
         assert_eq!(back(&mut groups, &mut rhythms, 0, 1_000), Arrival::Leads);
         assert_eq!(groups.sleep_us(Instant(1_000)), 2_000);
         assert!(groups.leave(0, Instant(3_000)));
+    }
+
+    #[test]
+    fn who_waits_for_a_lock_is_not_waited_for() {
+        let (mut groups, mut rhythms) = after_commits([1_000; 4]);
+        assert_eq!(back(&mut groups, &mut rhythms, 0, 600), Arrival::Leads);
+        groups.forget(|who| who == 2, Instant(900));
+        assert_eq!(back(&mut groups, &mut rhythms, 1, 900), Arrival::Follows(0));
+        assert_eq!(groups.to_wake(Instant(900)), None, "one more can come");
+        assert_eq!(back(&mut groups, &mut rhythms, 3, 1_000), Arrival::Follows(0));
+        assert_eq!(groups.to_wake(Instant(1_000)), Some(0));
     }
 
     #[test]

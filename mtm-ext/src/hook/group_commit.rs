@@ -9,7 +9,7 @@ use super::commit_errors::{self, Cause};
 use super::commit_timeout;
 use crate::counters::Phase;
 use crate::pg::shmem::{self, Follower, Locked};
-use crate::pg::{proc, timeouts, walwake, xact};
+use crate::pg::{lockwait, proc, timeouts, walwake, xact};
 use crate::transaction::{commit_record, foreign_data, group_record, prepared_by_crash};
 use crate::{guc, machine};
 use core::cell::{Cell, RefCell};
@@ -62,6 +62,7 @@ pub(super) fn decide(xid: LocalXid) -> Lsn {
     let locked = prepared_by_crash::tables().and_then(|tables| Locked::new(&tables));
     HAS_ARRIVED.set(true);
     let (arrival, leader) = shmem::node(|state| {
+        state.groups.forget(lockwait::is_waiting, proc::now());
         (state.arrive(xid.short(), commit::tables(), locked), state.groups.to_wake(proc::now()))
     });
     // This may be the one for whom it has waited.

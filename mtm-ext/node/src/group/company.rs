@@ -83,6 +83,13 @@ impl Company {
         self.limit = if others { self.limit.min(limit) } else { limit };
     }
 
+    /// Who is held up is no longer expected.
+    pub(super) fn forget(&mut self, is_held_up: impl Fn(i32) -> bool, now: Instant) {
+        for one in self.expected.iter_mut().filter(|one| now < one.overdue && is_held_up(one.who)) {
+            *one = Self::NOBODY;
+        }
+    }
+
     /// How many are worth waiting for, and until when.
     pub(super) fn awaited(&self, now: Instant) -> (u32, Instant) {
         let in_time = self.expected.iter().filter(|one| one.due <= self.limit);

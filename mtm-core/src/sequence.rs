@@ -184,6 +184,13 @@ impl Definition {
         if within { i64::try_from(value).ok() } else { None }
     }
 
+    /// The first value that is not before `from`, is within the limits, and differs from the start by whole steps.
+    /// Classes have no others.
+    pub fn in_series(&self, from: i64) -> Option<i64> {
+        let first = NodeId::new(1)?;
+        self.first_from(Share { node: first, stride: 1 }, from.into())
+    }
+
     /// The first value of the class within the limits: where a cycle begins again.
     fn lap_start(&self, share: Share) -> Option<i64> {
         let edge = if self.ascending() { self.min } else { self.max };
@@ -368,6 +375,17 @@ mod tests {
                 Definition { start, increment, min, max, cycle }
             },
         )
+    }
+
+    #[test]
+    fn a_series_has_the_remainder_of_its_start() {
+        let up = Definition { start: 7, increment: 10, max: 100, ..plain() };
+        assert_eq!(
+            [1, 7, 8, 98].map(|from| up.in_series(from)),
+            [Some(7), Some(7), Some(17), None]
+        );
+        let down = Definition { start: 97, increment: -10, ..up };
+        assert_eq!([100, 96, 6].map(|from| down.in_series(from)), [Some(97), Some(87), None]);
     }
 
     #[test]

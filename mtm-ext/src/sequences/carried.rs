@@ -17,9 +17,13 @@ thread_local! {
 
 /// Before a locked sequence is altered. One statement may do that twice; the second time it has no record.
 pub(super) fn note(relid: Oid, restarts: bool) {
+    // One that failed may have left it there.
+    RESTARTED.with_borrow_mut(|all| match restarts {
+        true => all.insert(relid.to_u32()),
+        false => all.remove(&relid.to_u32()),
+    });
     if restarts {
         BEFORE.with_borrow_mut(|all| all.remove(&relid.to_u32()));
-        RESTARTED.with_borrow_mut(|all| all.insert(relid.to_u32()));
     } else if let Some(record) = recorded(relid) {
         let before = (last_value::row(relid), record.user.increment);
         BEFORE.with_borrow_mut(|all| all.insert(relid.to_u32(), before));

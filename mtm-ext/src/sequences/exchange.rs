@@ -65,6 +65,9 @@ pub(crate) unsafe fn before_alter(relid: pg_sys::Oid, options: *mut pg_sys::List
     let step = if session::writes(Protocol::THIRD) { old.increment.unsigned_abs() } else { 1 };
     let slack = u32::try_from(step).map_or(0, |step| SLACK / step);
     let last = old.advanced(used, if roomy { slack } else { 0 });
+    // The next values are the same, but a dump has this one, and one server would go on in steps from it.
+    let fits = |value: &i64| !old.cycle && !new.cycle && (old.min..=old.max).contains(value);
+    let last = new.in_series(last).filter(fits).map_or(last, |value| old.later(last, value));
     set(relid, Position { last, called: true });
     let (schema, name) = names(relid);
     emit_about(relid, &Message::Floor { schema, name, last, strict: true });

@@ -205,10 +205,11 @@ pub(crate) fn adjust_touched(touched: &Touched, announce: bool) {
         }
         let _superuser = Superuser::begin();
         let Some(at) = adjust(relid, share) else { continue };
-        if carried::take_restart(relid) && announce {
-            series::warn_if_left(relid, at.last);
+        let is_new = touched.created.contains(&relid);
+        if (carried::take_restart(relid) || is_new) && announce && !at.called {
+            series::warn_if_left(relid, at);
         }
-        if announce && at.called && touched.created.contains(&relid) {
+        if announce && at.called && is_new {
             emit_about_new(relid, &standing_at(relid, at));
         }
     }

@@ -6,18 +6,25 @@ use super::{Superuser, is_whole};
 use crate::pg::catalog::qualified_name;
 use crate::pg::encoding::as_utf8;
 use crate::report;
+use mtm_core::sequence::Position;
 use pgrx::pg_sys::Oid;
 
-/// A user has moved a sequence to `value`.
-pub(super) fn warn_if_left(sequence: Oid, value: i64) {
+/// A user has moved a sequence there.
+pub(super) fn warn_if_left(sequence: Oid, Position { last: value, called }: Position) {
     let _superuser = Superuser::begin();
     let Some(record) = recorded(sequence) else { return };
     let user = record.user;
-    let behind = (i128::from(value) - i128::from(user.start)) % i128::from(user.increment);
-    if behind == 0 || record.share.stride() == 1 || is_whole(&user) {
+    // A dump of a sequence that is used up has its limit.
+    let is_used_up = called && !user.cycle && value == user.later(user.min, user.max);
+    if user.in_series(value) == Some(value)
+        || is_used_up
+        || record.share.stride() == 1
+        || is_whole(&user)
+    {
         return;
     }
     let name = as_utf8(&qualified_name(sequence));
+    let restart = if called { "" } else { " RESTART" };
     report::warning(
         format!("sequence {name} does not go on in steps from {value}"),
         &format!(
@@ -25,6 +32,8 @@ pub(super) fn warn_if_left(sequence: Oid, value: i64) {
             user.start,
             user.increment.unsigned_abs()
         ),
-        &format!("If the remainder matters, use ALTER SEQUENCE {name} START WITH {value}."),
+        &format!(
+            "If the remainder matters, use ALTER SEQUENCE {name} START WITH {value}{restart}."
+        ),
     );
 }

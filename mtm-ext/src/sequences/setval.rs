@@ -61,7 +61,7 @@ fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
     crate::ddl::watched::check_setval();
     if replicates() && is_permanent_sequence(sequence) {
         set_everywhere(sequence, at);
-        series::warn_if_left(sequence, at.last);
+        series::warn_if_left(sequence, at);
     } else {
         native_setval(sequence, within_catalog(sequence, at));
     }

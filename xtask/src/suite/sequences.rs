@@ -39,8 +39,16 @@ fn another_remainder_is_not_lost_silently(a: &Arena) -> Result<()> {
         ("SELECT setval('q_series', 101)", false),
         ("ALTER TABLE q_series_rows ALTER id RESTART -4", true),
         ("ALTER TABLE q_series_rows ALTER id RESTART -5", false),
+        ("CREATE SEQUENCE q_series_new INCREMENT 10 MAXVALUE 100 RESTART 7", true),
+        ("SELECT setval('q_series_new', 100)", false),
+        (
+            "DO $$BEGIN ALTER SEQUENCE q_series RESTART 0; EXCEPTION WHEN OTHERS THEN END$$;
+             ALTER SEQUENCE q_series INCREMENT 40",
+            false,
+        ),
         ("SELECT setval('q_series', 1007)", true),
-        // What the hint says.
+        // What the hints say.
+        ("ALTER SEQUENCE q_series_new START WITH 7 RESTART", false),
         ("ALTER SEQUENCE q_series START WITH 1007", false),
     ] {
         session.run(sql)?;
@@ -48,7 +56,12 @@ fn another_remainder_is_not_lost_silently(a: &Arena) -> Result<()> {
         let warnings = said.iter().filter(|one| one.contains("does not go on in steps")).count();
         ensure!(warnings == usize::from(warns), "{sql}: {said:?}");
     }
-    a.expect("SELECT v > 1007, v % 20 FROM nextval('q_series') v", "t,7")
+    // What a dump has.
+    a.expect("SELECT last_value % 40 FROM q_series", "7")?;
+    a.expect(
+        "SELECT v > 1007, v % 40, nextval('q_series_new') % 10 FROM nextval('q_series') v",
+        "t,7,7",
+    )
 }
 
 /// As loaders reserve them.

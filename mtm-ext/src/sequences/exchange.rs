@@ -202,7 +202,7 @@ pub(crate) fn apply_floor(schema: &[u8], name: &[u8], last: i64) {
 
 fn raise(relid: pg_sys::Oid, user: &Definition, last: i64) {
     let Some(share) = share() else { return };
-    let is_whole = is_whole(user) && !shares_cycle(relid);
+    let is_whole = is_whole(user) && !shares_cycle(relid, recorded(relid));
     let whole = Position { last, called: true };
     last_value::advance(relid, |at| match user.beyond(share, at.own, last) {
         _ if is_whole => user.apart(share, whole).into(),

@@ -66,9 +66,8 @@ impl Record {
 }
 
 /// Whether the catalog shares the values of a short cycle, as the first versions did.
-fn shares_cycle(relid: pg_sys::Oid) -> bool {
-    let shares = |record: Record| record.was_in(&definition(relid));
-    recorded(relid).is_some_and(|record| record.user.is_short_cycle() && shares(record))
+fn shares_cycle(relid: pg_sys::Oid, record: Option<Record>) -> bool {
+    record.is_some_and(|record| record.user.is_short_cycle() && record.was_in(&definition(relid)))
 }
 
 /// Whether every node hands out all values of the sequence. Nodes of the first release share those of
@@ -160,7 +159,7 @@ pub(crate) fn join_cycles() {
     let Some(share) = share() else { return };
     let _superuser = Superuser::begin();
     for relid in listed("SELECT sequence FROM mtm.sequence_definitions WHERE cycle") {
-        if shares_cycle(relid) {
+        if shares_cycle(relid, recorded(relid)) {
             adjust(relid, share);
         }
     }
@@ -204,10 +203,10 @@ pub(crate) fn adjust_touched(touched: &Touched, announce: bool) {
             continue;
         }
         let _superuser = Superuser::begin();
-        let Some(at) = adjust(relid, share) else { continue };
+        let Some((record, at)) = adjust(relid, share) else { continue };
         let is_new = touched.created.contains(&relid);
         if (carried::take_restart(relid) || is_new) && announce && !at.called {
-            series::warn_if_left(relid, at);
+            series::warn_if_left(relid, record, at);
         }
         if announce && at.called && is_new {
             emit_about_new(relid, &standing_at(relid, at));
@@ -255,8 +254,8 @@ fn forget(relid: pg_sys::Oid) {
     run("DELETE FROM mtm.sequence_definitions WHERE sequence = $1", &[relid.into()]);
 }
 
-/// Adjusts one sequence. Returns where it stood.
-fn adjust(relid: pg_sys::Oid, share: Share) -> Option<Position> {
+/// Adjusts one sequence. Returns its new record, and where it stood.
+fn adjust(relid: pg_sys::Oid, share: Share) -> Option<(Record, Position)> {
     if !is_permanent_sequence(relid) || !lock(relid) {
         return None;
     }
@@ -284,7 +283,7 @@ fn adjust(relid: pg_sys::Oid, share: Share) -> Option<Position> {
         }
         remember(relid, &user, share);
     }
-    Some(at)
+    Some((Record { user, share }, at))
 }
 
 /// Whether a locked sequence goes if what is done to it now is rolled back, and has no second position from which it
@@ -353,18 +352,23 @@ unsafe fn alter_classes(old: &Definition, options: *mut pg_sys::List) -> Option<
 
 /// Sets the position of this node so that the sequence as a whole stands at `at`.
 fn set(relid: pg_sys::Oid, at: Position) {
-    let to = own_rows(relid)(at);
+    let to = own_rows(relid, locked_record(relid))(at);
     // Not by `setval`, which would also be what currval() returns.
     last_value::set(relid, |_| to);
 }
 
-/// This node's row for each position of the sequence as a whole.
-fn own_rows(relid: pg_sys::Oid) -> impl Fn(Position) -> SequenceRow {
+/// The record of a sequence, which stays as it is from now on.
+fn locked_record(relid: pg_sys::Oid) -> Option<Record> {
     // SAFETY: the lock that `nextval` takes, which keeps the definition as it is.
     unsafe { pg_sys::LockRelationOid(relid, pg_sys::RowExclusiveLock as i32) };
     let _superuser = Superuser::begin();
-    let user = recorded(relid).map_or_else(|| definition(relid), |record| record.user);
-    let share = share().map(|share| (share, shares_cycle(relid)));
+    recorded(relid)
+}
+
+/// This node's row for each position of the sequence as a whole, by its [`locked_record`].
+fn own_rows(relid: pg_sys::Oid, record: Option<Record>) -> impl Fn(Position) -> SequenceRow {
+    let user = record.map_or_else(|| definition(relid), |record| record.user);
+    let share = share().map(|share| (share, shares_cycle(relid, record)));
     move |at| {
         let own = match share {
             Some((share, true)) => user.position(share, at),

@@ -77,8 +77,9 @@ pub(super) fn position(sequence: pg_sys::Oid) -> Option<Position> {
     let share = share()?;
     let _superuser = Superuser::begin();
     let at = last_value::read(sequence);
-    let user = recorded(sequence)?.user;
-    if super::is_whole(&user) && !super::shares_cycle(sequence) {
+    let record = recorded(sequence)?;
+    let user = record.user;
+    if super::is_whole(&user) && !super::shares_cycle(sequence, Some(record)) {
         return Some(user.together(share, at));
     }
     let mine = at.called.then_some(at.last);

@@ -1,7 +1,9 @@
 //! `setval()` for all nodes.
 
 use super::definitions::{Record, definition, recorded};
-use super::{Superuser, is_permanent_sequence, last_value, own_rows, series, standing_at};
+use super::{
+    Superuser, is_permanent_sequence, last_value, locked_record, own_rows, series, standing_at,
+};
 use crate::ddl::{emit_about, emit_bound, mark_replicable, replicates};
 use crate::guc;
 use crate::pg::catalog::names;
@@ -60,17 +62,20 @@ fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
     }
     crate::ddl::watched::check_setval();
     if replicates() && is_permanent_sequence(sequence) {
-        set_everywhere(sequence, at);
-        series::warn_if_left(sequence, at);
+        if let Some(record) = set_everywhere(sequence, at) {
+            series::warn_if_left(sequence, record, at);
+        }
     } else {
         native_setval(sequence, within_catalog(sequence, at));
     }
     at.last
 }
 
-fn set_everywhere(sequence: pg_sys::Oid, mut at: Position) {
+/// Returns the record that it went by.
+fn set_everywhere(sequence: pg_sys::Oid, mut at: Position) -> Option<Record> {
     let before = last_value::row(sequence);
-    let (row_for, own) = (own_rows(sequence), definition(sequence));
+    let record = locked_record(sequence);
+    let (row_for, own) = (own_rows(sequence, record), definition(sequence));
     let untold = UNTOLD.with_borrow_mut(|all| all.remove(&sequence.to_u32()));
     let is_repeated = untold == Some(at) && before == row_for(at);
     // Open transactions of other nodes may have drawn values that this node cannot know of, so nobody is set back.
@@ -101,9 +106,10 @@ fn set_everywhere(sequence: pg_sys::Oid, mut at: Position) {
         _ if !moves_on => emit_about(sequence, &standing_at(sequence, at)),
         Some(last) if at.called => emit_about(sequence, &floor(last)),
         Some(last) => emit_bound(sequence, &floor(last)),
-        None => return,
+        None => return record,
     }
     mark_replicable();
+    record
 }
 
 /// The node's part of a long cycle begins a few values behind the user's: those may be set as well.

@@ -62,8 +62,9 @@ pub(super) fn decide(xid: LocalXid) -> Lsn {
     let locked = prepared_by_crash::tables().and_then(|tables| Locked::new(&tables));
     HAS_ARRIVED.set(true);
     let (arrival, leader) = shmem::node(|state| {
-        state.groups.forget(lockwait::is_waiting, proc::now());
-        (state.arrive(xid.short(), commit::tables(), locked), state.groups.to_wake(proc::now()))
+        let now = proc::now();
+        state.groups.forget(lockwait::is_waiting, now);
+        (state.arrive(xid.short(), commit::tables(), locked, now), state.groups.to_wake(now))
     });
     // This may be the one for whom it has waited.
     leader.filter(|leader| *leader != proc::my_procno()).into_iter().for_each(proc::wake);

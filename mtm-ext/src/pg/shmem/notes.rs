@@ -491,13 +491,19 @@ impl NodeState {
 
     /// This process' transaction wants to be announced. The oldest of those that gather leads: the others become its
     /// subtransactions, and the server takes none of these for older than its parent.
-    pub fn arrive(&mut self, xid: u32, tables: u64, locked: Option<Locked>) -> Arrival {
+    pub fn arrive(
+        &mut self,
+        xid: u32,
+        tables: u64,
+        locked: Option<Locked>,
+        now: Instant,
+    ) -> Arrival {
         self.mine().locked = locked;
         self.mine().changes = Some((xid, tables));
         self.mine().follows = None;
         self.note_busy();
         self.applications[proc::my_procno() as usize].winner = None;
-        let (me, now) = (proc::my_procno(), proc::now());
+        let me = proc::my_procno();
         self.groups.returns(me, &mut self.backends[me as usize].rhythm, now);
         self.mine().departed = now;
         let arrival = self.groups.arrive(me, now);

@@ -117,7 +117,7 @@ pub fn let_through(waiter: ProcNo, all: &[Seen]) -> bool {
 /// Lets a process that applies a transaction go before sessions that wait for clients of this node, as a VACUUM FULL.
 /// One server would not put that transaction in line, for it has the table already. Once these clients have ended
 /// nobody goes first, so the line moves on.
-fn overtake_maintenance(worker: ProcNo) {
+fn overtake_blocked_clients(worker: ProcNo) {
     if lockwait::awaited_relation(worker).is_none() {
         return;
     }
@@ -136,7 +136,7 @@ fn overtake_maintenance(worker: ProcNo) {
 pub fn chain(worker: ProcNo, left_out: &[ProcNo]) -> lockwait::Chain {
     let all = all();
     if !let_through(worker, &all) {
-        overtake_maintenance(worker);
+        overtake_blocked_clients(worker);
     }
     let left_out = left_out.iter().copied().map(proc::pid_of);
     lockwait::chain_without(worker, all.iter().map(|one| one.pid).chain(left_out))

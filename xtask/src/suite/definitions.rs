@@ -12,6 +12,7 @@ checks!("definitions":
     shown_in_every_kind_of_query,
     dumped_and_restored,
     a_dump_is_behind_all_nodes,
+    a_dump_keeps_a_new_remainder,
     set_to_every_value,
     short_cycles,
     short_cycles_altered,
@@ -148,6 +149,20 @@ fn a_dump_is_behind_all_nodes(a: &Arena) -> Result<()> {
     }
     a.run(2, "DROP SEQUENCE dn_used, dn_used_down")?;
     Ok(())
+}
+
+/// A server that is restored from it goes on in steps from the value that it names.
+fn a_dump_keeps_a_new_remainder(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE SEQUENCE dn_odd INCREMENT 10; SELECT nextval('dn_odd')")?;
+    a.run(2, "SELECT setval('dn_odd', 1007); ALTER SEQUENCE dn_odd START WITH 1007")?;
+    for id in a.ids() {
+        let dump = dump(a, id)?;
+        let rest = dump.split_once("setval('public.dn_odd', ").map(|(_, rest)| rest);
+        let (last, _) = rest.and_then(|rest| rest.split_once(", true")).context(dump.clone())?;
+        let last: i64 = last.parse()?;
+        ensure!(last >= 1007 && last % 10 == 7, "the dump of node {id} has {last}");
+    }
+    a.run(3, "DROP SEQUENCE dn_odd").map(drop)
 }
 
 /// `setval()` takes what the definition allows, on every node, and nothing else.

@@ -30,15 +30,19 @@ checks!("maintenance":
 /// The reader's client may wait for that commit.
 fn a_commit_passes_a_rewrite_that_waits(a: &Arena) -> Result<()> {
     table(a, "mt_passed")?;
-    let (reader, vacuum, writer) = (a.on(1)?, a.on(1)?, a.on(2)?);
-    reader.run("BEGIN; SELECT FROM mt_passed")?;
-    writer.run("BEGIN; SET LOCAL lock_timeout = '10s'; UPDATE mt_passed SET v = 1 WHERE id = 1")?;
-    while_waits(a, 1, &vacuum, "VACUUM FULL mt_passed", || {
-        let committed = writer.run("COMMIT");
-        reader.run("COMMIT")?;
-        Ok(committed.map(drop)?)
-    })??;
-    a.expect("SELECT sum(v) FROM mt_passed", "1")
+    let (reader, rewriter, writer) = (a.on(1)?, a.on(1)?, a.on(2)?);
+    a.run(1, "ALTER TABLE mt_passed CLUSTER ON mt_passed_pkey")?;
+    for rewrite in ["VACUUM FULL mt_passed", "CLUSTER mt_passed"] {
+        reader.run("BEGIN; SELECT FROM mt_passed")?;
+        writer.run("BEGIN; SET LOCAL lock_timeout = '10s'")?;
+        writer.run("UPDATE mt_passed SET v = v + 1 WHERE id = 1")?;
+        while_waits(a, 1, &rewriter, rewrite, || {
+            let committed = writer.run("COMMIT");
+            reader.run("COMMIT")?;
+            Ok(committed.map(drop)?)
+        })??;
+    }
+    a.expect("SELECT sum(v) FROM mt_passed", "2")
 }
 
 /// Each waits for its own node's writer, and that one for the other node.

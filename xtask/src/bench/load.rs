@@ -69,6 +69,16 @@ impl Script {
         Self::update(rows)
     }
 
+    /// Four queries that join two rows, then one row is updated.
+    #[must_use]
+    pub fn joins(rows: u32) -> Self {
+        let join = format!(
+            "\\set aid random(1, {rows})\nSELECT b.abalance FROM pgbench_accounts a \
+             JOIN pgbench_accounts b ON b.aid = a.aid + 1 WHERE a.aid = :aid;\n"
+        );
+        Self(join.repeat(4) + &set_balance("aid"))
+    }
+
     /// One request of an application to the tables of `shop.sql`.
     #[must_use]
     pub fn shop() -> Self {

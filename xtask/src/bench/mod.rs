@@ -258,6 +258,7 @@ fn plan(options: &Options) -> Vec<Run> {
         ("disjoint", Script::disjoint(rows, 3)),
         ("hot", Script::hot(100)),
         ("shop", Script::shop()),
+        ("joins", Script::joins(rows)),
     ] {
         for system in all {
             let key = Key { workload: format!("{name}-12"), system: system.name().to_owned() };

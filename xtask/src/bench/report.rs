@@ -121,7 +121,8 @@ impl Report {
         out += "\n- upd: one row is updated. tx3: BEGIN, two updates, one select, COMMIT.\n\
                 - disjoint, hot: 12 clients update single rows; on disjoint rows per node, or all on the same 100 rows.\n  \
                 \"3 nodes\": four clients on each node; otherwise all on one. 40001 and 40P01 are retried.\n\
-                - shop: two reads, then two inserts and an update in tables with foreign keys, checks and a trigger.\n\n";
+                - shop: two reads, then two inserts and an update in tables with foreign keys, checks and a trigger.\n\
+                - joins: four queries that join two rows by their keys, then one row is updated.\n\n";
         for line in &self.conditions {
             out += &format!("- {line}\n");
         }

@@ -1,6 +1,6 @@
 //! Which rows a plan reads: for each of its scans the values that it wants in [`keys`] (specs/adr/0123).
 
-use super::keys;
+use super::{keys, types};
 use crate::pg::catalog;
 use crate::pg::parse::{cells, elements, tag};
 use crate::pg::plan_tree;
@@ -37,11 +37,32 @@ pub(crate) unsafe fn waits_for_locks(query: &pg_sys::QueryDesc) -> bool {
     }
 }
 
+/// Some of the first places in a range table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Places(u64);
+
+impl Places {
+    fn bit(place: usize) -> u64 {
+        if place < u64::BITS as usize { 1 << place } else { 0 }
+    }
+
+    /// `false` if there is no room for it.
+    fn insert(&mut self, place: usize) -> bool {
+        self.0 |= Self::bit(place);
+        self.contains(place)
+    }
+
+    pub(crate) fn contains(self, place: usize) -> bool {
+        self.0 & Self::bit(place) != 0
+    }
+}
+
 /// What the plan of a query reads itself. With NOWAIT or SKIP LOCKED it must meet no lock of an acknowledged transaction.
+/// Scans that compute their keys are left for `later`, if that is given: see [`wanted_now`].
 ///
 /// # Safety
 /// A query that is about to run, whose tables are locked.
-pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Reads {
+pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc, mut later: Option<&mut Places>) -> Reads {
     // SAFETY: the caller's promise; the tags say what the nodes are, and they name places in the range table.
     unsafe {
         let statement = &*query.plannedstmt;
@@ -57,6 +78,9 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc) -> Reads {
                 left[place - 1] = None;
             } else if let Some(place) = scanned_by(plan)
                 && let Some(table) = left[place - 1].take()
+                && !later
+                    .as_mut()
+                    .is_some_and(|later| computes_keys(plan, query.params) && later.insert(place))
             {
                 reads.add_scan(table, conditions(plan, table.into(), query.params));
             }
@@ -195,36 +219,105 @@ unsafe fn conditions(
     }
 }
 
+/// Whether a scan of one index wants values that are not known before it runs, as the inner side of a join does.
+///
+/// # Safety
+/// As [`conditions`].
+unsafe fn computes_keys(plan: *mut pg_sys::Plan, given: pg_sys::ParamListInfo) -> bool {
+    // SAFETY: the caller's promise; the tags say what the nodes are, and lists hold what they are said to.
+    unsafe {
+        let all = match (*plan).type_ {
+            NodeTag::T_IndexScan => (*plan.cast::<pg_sys::IndexScan>()).indexqualorig,
+            NodeTag::T_IndexOnlyScan => (*plan.cast::<pg_sys::IndexOnlyScan>()).recheckqual,
+            NodeTag::T_BitmapHeapScan if tag((*plan).lefttree) == NodeTag::T_BitmapIndexScan => {
+                (*(*plan).lefttree.cast::<pg_sys::BitmapIndexScan>()).indexqualorig
+            }
+            _ => return false,
+        };
+        cells(all).map(|cell| cell.ptr_value.cast()).any(|node| {
+            sides(node).is_some_and(|sides| sides.into_iter().any(|side| column(side).is_some()))
+                && condition(node, given).is_none()
+        })
+    }
+}
+
+/// What a scan of an index reads with these keys.
+///
+/// # Safety
+/// Both relations are open. The keys are those that the executor has computed for the index.
+pub(crate) unsafe fn wanted_now(
+    table: &pg_sys::RelationData,
+    index: &pg_sys::RelationData,
+    keys: &[pg_sys::ScanKeyData],
+) -> Reads {
+    // SAFETY: the caller's promise: a key names a column of the index, and its flags say what its argument is.
+    let condition = |key: &pg_sys::ScanKeyData| unsafe {
+        if !is_equal(key.sk_func.fn_oid, key.sk_collation) {
+            return None;
+        }
+        let column = *(*index.rd_index).indkey.values.as_ptr().add(key.sk_attno as usize - 1);
+        // An expression has column 0.
+        let attribute = &types::attributes(table.rd_att)[usize::try_from(column - 1).ok()?];
+        let values = match key.sk_flags.cast_unsigned() {
+            _ if !keys::has_numbers(attribute.atttypid) => return None,
+            0 => smallvec![keys::number(key.sk_subtype, key.sk_argument)?],
+            pg_sys::SK_ISNULL => SmallVec::new(),
+            pg_sys::SK_SEARCHARRAY => numbers_in(key.sk_argument)?,
+            _ => return None,
+        };
+        Some(Condition { column, values })
+    };
+    let mut reads = Reads::NO_ROWS;
+    reads.add_scan(table.rd_id.to_u32(), keys.iter().filter_map(condition).collect());
+    reads
+}
+
+/// Whether an operator's function is one of [`EQUAL`], in a collation that leaves it so.
+fn is_equal(function: Oid, collation: Oid) -> bool {
+    EQUAL.contains(&function.to_u32())
+        // SAFETY: a cache look-up.
+        && (collation == pg_sys::InvalidOid || unsafe { pg_sys::get_collation_isdeterministic(collation) })
+}
+
+/// Those of `a = b` or `a = ANY (b)`.
+///
+/// # Safety
+/// A condition of a scan.
+unsafe fn sides(node: *mut pg_sys::Node) -> Option<[*mut pg_sys::Node; 2]> {
+    // SAFETY: the caller's promise; the tags say what the nodes are. These operators have two arguments.
+    unsafe {
+        let (function, collation, arguments) = match tag(node) {
+            NodeTag::T_OpExpr => {
+                let call = &*node.cast::<pg_sys::OpExpr>();
+                (call.opfuncid, call.inputcollid, call.args)
+            }
+            NodeTag::T_ScalarArrayOpExpr => {
+                let call =
+                    Some(&*node.cast::<pg_sys::ScalarArrayOpExpr>()).filter(|it| it.useOr)?;
+                (call.opfuncid, call.inputcollid, call.args)
+            }
+            _ => return None,
+        };
+        is_equal(function, collation)
+            .then(|| [0, 1].map(|at| pg_sys::list_nth(arguments, at).cast()))
+    }
+}
+
 /// What `column = value` or `column IN (...)` wants.
 ///
 /// # Safety
 /// A condition of a scan, and the parameters of its query.
 unsafe fn condition(node: *mut pg_sys::Node, given: pg_sys::ParamListInfo) -> Option<Condition> {
-    // SAFETY: the caller's promise; the tags say what the nodes are. These operators have two arguments.
+    // SAFETY: the caller's promise.
     unsafe {
-        let sides = |function: Oid, collation, arguments| {
-            let is_equal = EQUAL.contains(&function.to_u32())
-                && (collation == pg_sys::InvalidOid
-                    || pg_sys::get_collation_isdeterministic(collation));
-            is_equal.then(|| [0, 1].map(|at| pg_sys::list_nth(arguments, at).cast()))
-        };
-        match tag(node) {
-            NodeTag::T_OpExpr => {
-                let call = &*node.cast::<pg_sys::OpExpr>();
-                let [one, other] = sides(call.opfuncid, call.inputcollid, call.args)?;
-                [(one, other), (other, one)].into_iter().find_map(|(left, right)| {
-                    let column = column(left)?;
-                    Some(Condition { column, values: smallvec![number(right, given)?] })
-                })
-            }
-            NodeTag::T_ScalarArrayOpExpr => {
-                let call =
-                    Some(&*node.cast::<pg_sys::ScalarArrayOpExpr>()).filter(|it| it.useOr)?;
-                let [left, right] = sides(call.opfuncid, call.inputcollid, call.args)?;
-                Some(Condition { column: column(left)?, values: numbers(bare(right), given)? })
-            }
-            _ => None,
+        let [one, other] = sides(node)?;
+        if tag(node) == NodeTag::T_ScalarArrayOpExpr {
+            return Some(Condition { column: column(one)?, values: numbers(bare(other), given)? });
         }
+        [(one, other), (other, one)].into_iter().find_map(|(left, right)| {
+            let column = column(left)?;
+            Some(Condition { column, values: smallvec![number(right, given)?] })
+        })
     }
 }
 
@@ -283,29 +376,41 @@ unsafe fn numbers(
     node: *mut pg_sys::Node,
     given: pg_sys::ParamListInfo,
 ) -> Option<SmallVec<[u64; 2]>> {
-    // SAFETY: the caller's promise; the tag says what it is. The array is read in its flat form, which may be a copy.
+    // SAFETY: the caller's promise; the tag says what it is.
     unsafe {
-        let all: Option<SmallVec<_>> = if tag(node) == NodeTag::T_ArrayExpr {
-            let list = cells((*node.cast::<pg_sys::ArrayExpr>()).elements);
-            list.take(MOST_VALUES + 1).map(|cell| number(cell.ptr_value.cast(), given)).collect()
-        } else {
-            let stored = value(node, given)?.1.cast_mut_ptr();
-            let array = pg_sys::pg_detoast_datum(stored).cast::<pg_sys::ArrayType>();
-            let each = pg_sys::array_create_iterator(array, 0, core::ptr::null_mut());
-            let (mut element, mut is_null) = (Datum::null(), false);
-            let next = || {
-                pg_sys::array_iterate(each, &raw mut element, &raw mut is_null)
-                    .then(|| (!is_null).then(|| keys::number((*array).elemtype, element))?)
-            };
-            let all = core::iter::from_fn(next).take(MOST_VALUES + 1).collect();
-            pg_sys::array_free_iterator(each);
-            if array.cast() != stored {
-                pg_sys::pfree(array.cast());
-            }
-            all
-        };
-        all.filter(|all| all.len() <= MOST_VALUES)
+        if tag(node) != NodeTag::T_ArrayExpr {
+            return numbers_in(value(node, given)?.1);
+        }
+        let list = cells((*node.cast::<pg_sys::ArrayExpr>()).elements);
+        few(list.map(|cell| number(cell.ptr_value.cast(), given)))
     }
+}
+
+/// # Safety
+/// An array.
+unsafe fn numbers_in(stored: Datum) -> Option<SmallVec<[u64; 2]>> {
+    // SAFETY: the caller's promise. It is read in its flat form, which may be a copy.
+    unsafe {
+        let stored = stored.cast_mut_ptr();
+        let array = pg_sys::pg_detoast_datum(stored).cast::<pg_sys::ArrayType>();
+        let each = pg_sys::array_create_iterator(array, 0, core::ptr::null_mut());
+        let (mut element, mut is_null) = (Datum::null(), false);
+        let all = few(core::iter::from_fn(|| {
+            pg_sys::array_iterate(each, &raw mut element, &raw mut is_null)
+                .then(|| (!is_null).then(|| keys::number((*array).elemtype, element))?)
+        }));
+        pg_sys::array_free_iterator(each);
+        if array.cast() != stored {
+            pg_sys::pfree(array.cast());
+        }
+        all
+    }
+}
+
+/// All, if each is known and they are [`MOST_VALUES`] at most.
+fn few(numbers: impl Iterator<Item = Option<u64>>) -> Option<SmallVec<[u64; 2]>> {
+    let all: Option<SmallVec<_>> = numbers.take(MOST_VALUES + 1).collect();
+    all.filter(|all| all.len() <= MOST_VALUES)
 }
 
 /// The type and the value of a constant or a parameter, unless it is null.

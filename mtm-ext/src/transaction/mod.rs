@@ -17,6 +17,7 @@ pub mod prepare_name;
 pub mod prepare_reservation;
 pub mod prepared;
 pub mod prepared_by_crash;
+mod runtime_keys;
 pub mod single_statement;
 pub mod snapshot;
 pub mod statement_hooks;

@@ -5,16 +5,16 @@
 //! was. It is only a shortcut for "ended before", so an older one is as right, and the heap in which the server
 //! orders snapshots by it stays in order.
 //!
-//! A query waits only for what changes its own rows. Before a function reads others with the same snapshot, that comes to
-//! show more of what was promised when it was taken.
+//! A query waits only for what changes its own rows. Before a function or a scan with [`runtime_keys`] reads others with
+//! the same snapshot, that comes to show more of what was promised when it was taken.
 
 use super::partial_snapshots::{self, Partial};
-use super::{statement_hooks, values_lists};
+use super::{runtime_keys, statement_hooks, values_lists};
 use crate::guc;
 use crate::pg::callbacks::Postponed;
 use crate::pg::parse::{cells, is_explain_analyze, look_up, written_relations};
 use crate::pg::{callbacks, catalog, next_hook, rights, shmem, sqlrun, timeouts};
-use crate::rows::lookups;
+use crate::rows::lookups::{self, Places};
 use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int};
 use core::sync::atomic::Ordering;
@@ -101,7 +101,9 @@ pub fn init() {
 unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
     // SAFETY: the server's arguments.
     unsafe {
-        let is_first = flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as c_int == 0 && before_query(desc);
+        let mut later = Places::default();
+        let is_first =
+            flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as c_int == 0 && before_query(desc, &mut later);
         if is_first {
             (*(*desc).snapshot).snapXactCompletionCount = BEGINS;
         }
@@ -113,6 +115,9 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
         }
         if (*(*desc).plannedstmt).parallelModeNeeded {
             before_workers(desc, PREPARED.get() != prepared);
+        }
+        if later != Places::default() && is_partial((*desc).snapshot) {
+            runtime_keys::watch(desc, &mut later);
         }
     }
 }
@@ -144,12 +149,19 @@ unsafe extern "C-unwind" fn before_first_row(desc: *mut pg_sys::QueryDesc) {
 unsafe extern "C-unwind" fn before_workers(desc: *mut pg_sys::QueryDesc, prepared: bool) {
     // SAFETY: a query that has been started.
     unsafe {
-        let is_partial =
-            (*desc).snapshot.as_ref().is_some_and(|one| one.snapXactCompletionCount == PARTIAL);
-        if is_partial && (prepared || names_functions((*desc).plannedstmt)) {
+        if is_partial((*desc).snapshot) && (prepared || names_functions((*desc).plannedstmt)) {
             show_more((*desc).snapshot, &Reads::ALL);
         }
     }
+}
+
+/// Whether it has to [`show_more`] for other rows.
+///
+/// # Safety
+/// Null, or a snapshot that the server holds.
+pub(super) unsafe fn is_partial(snapshot: pg_sys::Snapshot) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { snapshot.as_ref() }.is_some_and(|one| one.snapXactCompletionCount == PARTIAL)
 }
 
 /// Whether a function that the plan does not name may read tables. A user's then belongs to the check of a domain.
@@ -170,9 +182,10 @@ fn reads_directly(function: pg_sys::Oid) -> bool {
         && unsafe { pg_sys::func_volatile(function) } as u8 != pg_sys::PROVOLATILE_IMMUTABLE
 }
 
-/// Returns whether the query may yet have to wait for more tables, by the functions that it prepares.
+/// Returns whether the query may yet have to wait for more tables, by the functions that it prepares. Some scans may be left
+/// for `later`.
 #[pgrx::pg_guard]
-unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) -> bool {
+unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc, later: &mut Places) -> bool {
     // SAFETY: a query that is about to begin.
     unsafe {
         // With another one to compare it is a new one, also in a transaction that keeps its first.
@@ -180,7 +193,8 @@ unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc) -> bool {
         if keeps && SETTLED.get() == statement_hooks::transaction() {
             await_locks(&*desc);
         }
-        before((*desc).snapshot, keeps, || read_by(&*desc)) && !names_functions((*desc).plannedstmt)
+        before((*desc).snapshot, keeps, || read_by(&*desc, later))
+            && !names_functions((*desc).plannedstmt)
     }
 }
 
@@ -193,7 +207,7 @@ unsafe fn await_locks(query: &pg_sys::QueryDesc) {
     // SAFETY: the caller's promise.
     unsafe {
         if !lookups::waits_for_locks(query) {
-            await_ends(&lookups::read_by(query));
+            await_ends(&lookups::read_by(query, None));
         }
     }
 }
@@ -459,7 +473,7 @@ unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: &Reads
 ///
 /// # Safety
 /// As [`before`]; it is [`PARTIAL`].
-unsafe fn show_more(snapshot: pg_sys::Snapshot, rows: &Reads) {
+pub(super) unsafe fn show_more(snapshot: pg_sys::Snapshot, rows: &Reads) {
     if !is_clients() {
         return;
     }
@@ -599,7 +613,7 @@ unsafe fn renew(snapshot: pg_sys::Snapshot, contents: &Contents, overflowed: boo
 }
 
 /// What a query waits for. `None` for who looks at the cluster or at catalogs.
-unsafe fn read_by(query: &pg_sys::QueryDesc) -> Option<Reads> {
+unsafe fn read_by(query: &pg_sys::QueryDesc, later: &mut Places) -> Option<Reads> {
     // SAFETY: a query that is about to begin; the tables that it changes are locked.
     unsafe {
         let (plan, calls) = (&*query.plannedstmt, names_functions(query.plannedstmt));
@@ -617,7 +631,9 @@ unsafe fn read_by(query: &pg_sys::QueryDesc) -> Option<Reads> {
         Some(match (needs_all, is_impatient) {
             (true, _) => Reads::ALL,
             (false, true) => lookups::named_by(plan),
-            (false, false) => lookups::read_by(query),
+            (false, false) => {
+                lookups::read_by(query, runtime_keys::can_wait(plan).then_some(later))
+            }
         })
     }
 }

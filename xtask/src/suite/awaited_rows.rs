@@ -13,6 +13,7 @@ use std::time::Duration;
 
 checks!("awaited_rows":
     each_scan_waits_for_its_keys,
+    scans_wait_for_the_keys_that_they_compute,
     functions_wait_for_what_they_read,
     what_a_function_has_not_seen_stays_hidden,
     a_function_that_catches_a_cancel_waits_again,
@@ -110,6 +111,59 @@ fn each_scan_waits_for_its_keys(a: &Arena) -> Result<()> {
             let upsert =
                 "INSERT INTO n VALUES (0, #) ON CONFLICT (tenant, id) DO UPDATE SET owner = 9";
             waits_by_key(reader, upsert, &["1", "6"])
+        })
+    })
+}
+
+fn scans_wait_for_the_keys_that_they_compute(a: &Arena) -> Result<()> {
+    let tables = "CREATE TABLE n (gone int, id int PRIMARY KEY, name varchar, owner bigint, tag int);
+         ALTER TABLE n DROP gone; CREATE INDEX ON n ((id + 0), name); CREATE INDEX ON n (name);
+         CREATE INDEX ON n (owner) INCLUDE (id); CREATE INDEX ON n USING hash (tag);
+         CREATE TABLE link (id int PRIMARY KEY, goal smallint);
+         CREATE TABLE p (id int PRIMARY KEY) PARTITION BY LIST (id);
+         CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1, 3); CREATE TABLE p2 PARTITION OF p DEFAULT;
+         INSERT INTO n SELECT g, g, g, g FROM generate_series(1, 4) g; INSERT INTO p VALUES (3);
+         INSERT INTO link SELECT g, g FROM generate_series(1, 6) g; INSERT INTO link VALUES (7, NULL)";
+    let change = "UPDATE n SET id = 6, name = 6, owner = 6, tag = 6 WHERE id = 1; INSERT INTO p VALUES (1), (6)";
+    patiently(a, tables, |cluster, writer, reader| {
+        reader.run(
+            "SET jit = off; SET enable_seqscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off;
+             SET enable_material = off; PREPARE named(int) AS SELECT FROM n WHERE name = lower($1::text)",
+        )?;
+        while_promised(cluster, writer, change, || {
+            for scans in [
+                "SET enable_bitmapscan = off",
+                "SET enable_indexonlyscan = off",
+                "RESET enable_bitmapscan; SET enable_indexscan = off",
+            ] {
+                reader.run(scans)?;
+                for sql in [
+                    "SELECT n.* FROM link l LEFT JOIN n ON n.id = l.goal WHERE l.id = #",
+                    "SELECT n.id FROM link l LEFT JOIN n ON n.owner = l.goal WHERE l.id IN (2, 7, #)",
+                    "SELECT n.* FROM link l LEFT JOIN n ON n.tag = l.goal WHERE l.id = #",
+                    "SELECT p.* FROM link l LEFT JOIN p ON p.id = l.goal WHERE l.id = #",
+                    "SELECT (SELECT count(*) FROM n WHERE name = g::text) FROM unnest('{2, 4, #}'::int[]) g",
+                    "SELECT FROM n WHERE id = (SELECT goal FROM link WHERE id = #)",
+                    "SELECT FROM n WHERE id = ANY (ARRAY(SELECT goal FROM link WHERE id IN (2, #)))",
+                    "WITH w AS MATERIALIZED (SELECT FROM n WHERE id = (SELECT #)) TABLE w",
+                    "SET LOCAL app.id = #; SELECT FROM n WHERE owner = current_setting('app.id')::int",
+                    "EXECUTE named(#)",
+                    "SELECT FROM n WHERE id + 0 > 0 AND name = (SELECT '#')",
+                ] {
+                    waits_by_key(reader, sql, &["1", "6"]).context(scans)?;
+                }
+                for sql in [
+                    "SELECT FROM n WHERE tag = ANY (ARRAY(VALUES (3), (6)))",
+                    "SELECT FROM n WHERE id = ANY (ARRAY(VALUES (NULL), (6)))",
+                    "SELECT FROM n WHERE id + 0 = (SELECT 6)",
+                    "SELECT FROM n WHERE id = (SELECT 3) OR name = (SELECT '6')",
+                    "SELECT FROM link WHERE EXISTS (SELECT FROM n WHERE n.id = goal) AND id = 3 FOR UPDATE",
+                    "DECLARE later CURSOR FOR SELECT FROM n WHERE id = (SELECT 3)",
+                ] {
+                    waits(reader, sql).context(scans)?;
+                }
+            }
+            Ok(())
         })
     })
 }

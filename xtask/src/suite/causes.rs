@@ -18,6 +18,7 @@ checks!("causes":
     no_effect_without_its_cause,
     nor_in_an_older_snapshot_of_the_statement,
     nor_in_a_deferred_snapshot,
+    nor_on_the_inner_side_of_a_join,
     explain_analyze_has_one_snapshot,
     what_is_read_before_the_query_has_its_snapshot,
     other_commits_wake_no_reader,
@@ -133,6 +134,15 @@ fn finds_cause(a: &Arena, table: &str, reader: &Session, query: &str) -> Result<
 
 fn no_effect_without_its_cause(a: &Arena) -> Result<()> {
     finds_cause(a, "ca_plain", &a.on(3)?, &table(a, "ca_plain")?)
+}
+
+/// The effect is read before anybody knows that the cause will be.
+fn nor_on_the_inner_side_of_a_join(a: &Arena) -> Result<()> {
+    table(a, "ca_inner")?;
+    let reader = a.on(3)?;
+    reader.run("SET jit = off; SET enable_seqscan = off")?;
+    let each = "SELECT (SELECT v FROM ca_inner WHERE k = key) FROM unnest('{y, x, y}'::text[]) key";
+    finds_cause(a, "ca_inner", &reader, each)
 }
 
 /// Each commit would cost as much more as readers wait.

@@ -82,7 +82,11 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc, mut later: Option<&mut P
                     .as_mut()
                     .is_some_and(|later| computes_keys(plan, query.params) && later.insert(place))
             {
-                reads.add_scan(table, conditions(plan, table.into(), query.params));
+                let wanted = conditions(plan, table.into(), query.params);
+                match wanted.is_empty().then(|| alternatives(plan, query.params)).flatten() {
+                    Some(all) => all.into_iter().for_each(|one| reads.add_scan(table, one)),
+                    None => reads.add_scan(table, wanted),
+                }
             }
         }
         left.into_iter().flatten().for_each(|table| reads.add_scan(table, Vec::new()));
@@ -216,6 +220,36 @@ unsafe fn conditions(
                 all
             }
         }
+    }
+}
+
+/// The [`conditions`] of each arm of an OR for which a scan joins the bitmaps of indexes, if each has some.
+///
+/// # Safety
+/// As [`conditions`].
+unsafe fn alternatives(
+    plan: *mut pg_sys::Plan,
+    given: pg_sys::ParamListInfo,
+) -> Option<Vec<Vec<Condition>>> {
+    use pg_sys::BoolExprType::{AND_EXPR, OR_EXPR};
+    // SAFETY: the caller's promise; the tags say what the nodes are, and lists hold what they are said to.
+    unsafe {
+        let joined_by = |node: *mut pg_sys::Node, operator| {
+            let is_it = tag(node) == NodeTag::T_BoolExpr
+                && (*node.cast::<pg_sys::BoolExpr>()).boolop == operator;
+            is_it.then(|| elements::<pg_sys::Node>((*node.cast::<pg_sys::BoolExpr>()).args))
+        };
+        let of_arm = |arm| {
+            let parts = joined_by(arm, AND_EXPR).unwrap_or_else(|| [arm].into_iter().collect());
+            let all: Vec<_> = parts.into_iter().filter_map(|one| condition(one, given)).collect();
+            (!all.is_empty()).then_some(all)
+        };
+        let scan = (tag(plan) == NodeTag::T_BitmapHeapScan)
+            .then(|| &*plan.cast::<pg_sys::BitmapHeapScan>())?;
+        cells(scan.bitmapqualorig)
+            .filter_map(|cell| joined_by(cell.ptr_value.cast(), OR_EXPR))
+            .filter(|arms| arms.len() <= MOST_VALUES)
+            .find_map(|arms| arms.into_iter().map(of_arm).collect())
     }
 }
 

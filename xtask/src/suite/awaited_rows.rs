@@ -103,6 +103,13 @@ fn each_scan_waits_for_its_keys(a: &Arena) -> Result<()> {
                     waits(reader, sql).context(scans)?;
                 }
             }
+            for sql in [
+                "SELECT FROM n WHERE owner = 2 OR name = '#'",
+                "SELECT FROM n WHERE tenant = 0 AND id = # OR owner = 2 OR name IN ('2', '4')",
+            ] {
+                waits_by_key(reader, sql, &["1", "6"])?;
+            }
+            waits(reader, "SELECT FROM n WHERE owner = 2 OR name > '5'")?;
             passes(reader, "INSERT INTO n VALUES (0)")?;
             let impatiently = |sql| format!("SET LOCAL lock_timeout = 1; {sql}");
             passes(reader, &impatiently("INSERT INTO other VALUES (1)"))?;

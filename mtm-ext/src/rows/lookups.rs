@@ -78,11 +78,14 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc, mut later: Option<&mut P
                 left[place - 1] = None;
             } else if let Some(place) = scanned_by(plan)
                 && let Some(table) = left[place - 1].take()
-                && !later
-                    .as_mut()
-                    .is_some_and(|later| computes_keys(plan, query.params) && later.insert(place))
             {
                 let wanted = conditions(plan, table.into(), query.params);
+                if let Some(later) = later.as_mut()
+                    && keys_of_index(plan) > wanted.len()
+                    && later.insert(place)
+                {
+                    continue;
+                }
                 match wanted.is_empty().then(|| alternatives(plan, query.params)).flatten() {
                     Some(all) => all.into_iter().for_each(|one| reads.add_scan(table, one)),
                     None => reads.add_scan(table, wanted),
@@ -253,11 +256,11 @@ unsafe fn alternatives(
     }
 }
 
-/// Whether a scan of one index wants values that are not known before it runs, as the inner side of a join does.
+/// How many [`conditions`] a scan of one index has once all values are known. On the inner side of a join they are not yet.
 ///
 /// # Safety
 /// As [`conditions`].
-unsafe fn computes_keys(plan: *mut pg_sys::Plan, given: pg_sys::ParamListInfo) -> bool {
+unsafe fn keys_of_index(plan: *mut pg_sys::Plan) -> usize {
     // SAFETY: the caller's promise; the tags say what the nodes are, and lists hold what they are said to.
     unsafe {
         let all = match (*plan).type_ {
@@ -266,12 +269,10 @@ unsafe fn computes_keys(plan: *mut pg_sys::Plan, given: pg_sys::ParamListInfo) -
             NodeTag::T_BitmapHeapScan if tag((*plan).lefttree) == NodeTag::T_BitmapIndexScan => {
                 (*(*plan).lefttree.cast::<pg_sys::BitmapIndexScan>()).indexqualorig
             }
-            _ => return false,
+            _ => return 0,
         };
-        cells(all).map(|cell| cell.ptr_value.cast()).any(|node| {
-            sides(node).is_some_and(|sides| sides.into_iter().any(|side| column(side).is_some()))
-                && condition(node, given).is_none()
-        })
+        let equalities = cells(all).filter_map(|cell| sides(cell.ptr_value.cast()));
+        equalities.filter(|sides| sides.iter().any(|side| column(*side).is_some())).count()
     }
 }
 

@@ -136,6 +136,12 @@ fn meet(search: Search, waiter: ProcNo, proxy: &Seen, is_back: bool, all: &[Seen
     }
 }
 
+/// The transaction of another node that this one has promised under this number.
+fn promised_as(state: &shmem::NodeState, xid: u32) -> Option<Gid> {
+    let has_it = |note: &shmem::Note| note.changes.is_some_and(|(number, _)| number == xid);
+    state.notes.iter().find(|(_, note)| has_it(note)).map(|(gid, _)| *gid)
+}
+
 /// Goes on where a process of this node waits for other nodes.
 fn follow_elsewhere(search: Search, at: usize) {
     match shmem::row_locks(|locks| locks.found(at, search)) {
@@ -148,9 +154,12 @@ fn follow_elsewhere(search: Search, at: usize) {
             send(shmem::other_members(), LockMessage::ChaseSteps(search));
         }
         Found::NoWait => {
-            // Who commits waits for the votes of the others.
-            let announced = shmem::node(|state| state.backends.get(at)?.announced());
-            if let Some(gid) = announced {
+            // Who commits waits for the votes of the others, and so does who waits for a row of what is promised here.
+            let awaited = lockwait::awaited_transaction(at as ProcNo);
+            let undecided = shmem::node(|state| {
+                state.backends.get(at)?.announced().or_else(|| promised_as(state, awaited?))
+            });
+            if let Some(gid) = undecided {
                 let search = Search { hops: search.hops - 1, ..search };
                 send(shmem::other_members(), LockMessage::ChaseApply(search, gid));
             }

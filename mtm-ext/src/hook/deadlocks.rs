@@ -47,25 +47,6 @@ pub(super) fn follow_proxy(search: Search, locker: Ticket) {
     let is_its = |one: &Seen| one.proxy.locker.ticket == locker;
     let Some(seen) = proxies::all().into_iter().find(is_its) else { return };
     follow(search, vec![seen.at as usize]);
-    // Transactions of the locker's own node have tables here from their vote on. No proxy waits for them where they
-    // come from, so nothing else leads to the node that keeps them from being decided.
-    let chain = lockwait::chain(seen.at);
-    let voted: Vec<Gid> = shmem::node(|state| {
-        let is_in_the_way = |note: &shmem::Note| match note.open {
-            0 => !chain.behind_prepared.is_empty(),
-            _ => chain.procs.contains(&note.worker),
-        };
-        let notes = state
-            .notes
-            .iter()
-            .filter(|(gid, note)| gid.origin == locker.node && is_in_the_way(note));
-        notes.map(|(gid, _)| *gid).collect()
-    });
-    if let Some(hops) = search.hops.checked_sub(1) {
-        for gid in voted {
-            send(shmem::other_members(), LockMessage::ChaseApply(Search { hops, ..search }, gid));
-        }
-    }
 }
 
 /// Goes on at these processes of this node, and at whom they wait for here.
@@ -79,14 +60,22 @@ pub(super) fn follow_each(first: Vec<(usize, Search)>) {
     // Each with the search that has come to it, and from whom.
     let mut reached: Vec<_> =
         first.into_iter().map(|(at, search)| (at as ProcNo, search, None)).collect();
-    let mut next = 0;
+    let (mut next, mut chased) = (0, Vec::new());
     while let Some(&(at, search, from)) = reached.get(next) {
         next += 1;
         follow_elsewhere(search, at as usize);
         let Some((search, blockers)) = awaited_by(search, at, &all) else { continue };
+        let promised = promised_holders(at, &blockers);
+        let waits = !(blockers.is_empty() && promised.is_empty());
         // It may have committed since it was found, and wait in its next transaction.
-        if from.is_some_and(|from| !blockers.is_empty() && !lockwait::next_to(from).contains(&at)) {
+        if from.is_some_and(|from| waits && !lockwait::next_to(from).contains(&at)) {
             continue;
+        }
+        for gid in promised {
+            if !chased.contains(&(gid, search)) {
+                chased.push((gid, search));
+                chase(search, |search| LockMessage::ChaseApply(search, gid));
+            }
         }
         for blocker in blockers {
             let is_back = reached.iter().any(|one| (one.0, one.1) == (blocker, search));
@@ -136,10 +125,27 @@ fn meet(search: Search, waiter: ProcNo, proxy: &Seen, is_back: bool, all: &[Seen
     }
 }
 
-/// The transaction of another node that this one has promised under this number.
-fn promised_as(state: &shmem::NodeState, xid: u32) -> Option<Gid> {
-    let has_it = |note: &shmem::Note| note.changes.is_some_and(|(number, _)| number == xid);
-    state.notes.iter().find(|(_, note)| has_it(note)).map(|(gid, _)| *gid)
+/// Transactions of other nodes that this one has promised, and that have what a process waits for: they are prepared, or kept
+/// open by one of its `blockers`. They wait for the votes of the other members.
+fn promised_holders(waiter: ProcNo, blockers: &[ProcNo]) -> Vec<Gid> {
+    let prepared = lock_queue::prepared_holders(waiter);
+    if prepared.is_empty() && blockers.is_empty() {
+        return Vec::new();
+    }
+    let holds = |note: &shmem::Note| match note.open {
+        0 => note.changes.is_some_and(|(number, _)| prepared.contains(&number)),
+        _ => blockers.contains(&note.worker),
+    };
+    shmem::node(|state| {
+        state.notes.iter().filter(|(_, note)| holds(note)).map(|(gid, _)| *gid).collect()
+    })
+}
+
+/// Sends a search on to all other members, unless it has come too far.
+fn chase(search: Search, message: impl FnOnce(Search) -> LockMessage) {
+    if let Some(hops) = search.hops.checked_sub(1) {
+        send(shmem::other_members(), message(Search { hops, ..search }));
+    }
 }
 
 /// Goes on where a process of this node waits for other nodes.
@@ -148,20 +154,14 @@ fn follow_elsewhere(search: Search, at: usize) {
         Found::Deadlock | Found::GoesFirst => proc::wake(at as ProcNo),
         Found::Wait(nodes, next) => send(nodes, next),
         Found::Enough => {}
-        Found::NoWait if super::advisory::found(at, search) || search.hops == 0 => {}
+        Found::NoWait if super::advisory::found(at, search) => {}
         Found::NoWait if lockwait::AwaitsSteps::since(at as ProcNo).is_some() => {
-            let search = Search { hops: search.hops - 1, ..search };
-            send(shmem::other_members(), LockMessage::ChaseSteps(search));
+            chase(search, LockMessage::ChaseSteps);
         }
         Found::NoWait => {
-            // Who commits waits for the votes of the others, and so does who waits for a row of what is promised here.
-            let awaited = lockwait::awaited_transaction(at as ProcNo);
-            let undecided = shmem::node(|state| {
-                state.backends.get(at)?.announced().or_else(|| promised_as(state, awaited?))
-            });
-            if let Some(gid) = undecided {
-                let search = Search { hops: search.hops - 1, ..search };
-                send(shmem::other_members(), LockMessage::ChaseApply(search, gid));
+            // Who commits waits for the votes of the others.
+            if let Some(gid) = shmem::node(|state| state.backends.get(at)?.announced()) {
+                chase(search, |search| LockMessage::ChaseApply(search, gid));
             }
         }
     }

@@ -4,15 +4,8 @@
 use super::compat::server::{FIRST_LOCK_PARTITION, LOCK_PARTITIONS};
 use super::lockwait::{Object, awaited, conflicts_of, tag_of_object};
 use super::proc::{self, ProcNo};
-use super::xact::is_same_lock;
+use super::xact::{entries_of, is_same_lock};
 use pgrx::pg_sys;
-
-/// An element of the server's lists in shared memory, or their head. Its name depends on the version, its fields do not.
-#[repr(C)]
-struct Link {
-    previous: *const Self,
-    next: *const Self,
-}
 
 /// Gives the process in this slot the lock on `object` that it waits for, if processes with these pids have or want the
 /// object, and nobody has it in a way that conflicts but those that are `passed`. These must not use it.
@@ -60,23 +53,14 @@ enum Other {
 /// each other one, 0 for a prepared transaction, and those of its modes that conflict.
 fn grant(waiter: ProcNo, tag: pg_sys::LOCKTAG, standing: impl Fn(i32, i32) -> Other) -> bool {
     let grant = |process: *mut pg_sys::PGPROC, _| {
-        // SAFETY: with the lock of its partition, under which the lock, the list of those who have or want it, and what
-        // the process waits for stay as they are. The last two calls are the server's own for who is next in line; its
-        // counts bear locks that conflict, as those of a parallel query's processes may.
+        // SAFETY: it waits, and the lock of that partition is held. The last two calls are the server's own for who is next
+        // in line; its counts bear locks that conflict, as those of a parallel query's processes may.
         unsafe {
             let (lock, own, mode) =
                 ((*process).waitLock, (*process).waitProcLock, (*process).waitLockMode);
-            let head = (&raw const (*lock).procLocks).cast::<Link>();
-            let (mut link, mut passes) = ((*head).next, false);
-            while link != head {
-                let offset = core::mem::offset_of!(pg_sys::PROCLOCK, lockLink);
-                let other = &*link.byte_sub(offset).cast::<pg_sys::PROCLOCK>();
-                link = (*link).next;
-                if other.groupLeader == (*own).groupLeader {
-                    continue;
-                }
-                let conflicts = other.holdMask & conflicts_of(mode);
-                let standing = standing((*other.tag.myProc).pid, conflicts);
+            let mut passes = false;
+            for (other, conflicts) in others(process) {
+                let standing = standing((*other).pid, conflicts);
                 if standing != Other::Passed && conflicts != 0 {
                     return false;
                 }
@@ -90,6 +74,37 @@ fn grant(waiter: ProcNo, tag: pg_sys::LOCKTAG, standing: impl Fn(i32, i32) -> Ot
         }
     };
     while_waits(waiter, tag, grant)
+}
+
+/// The numbers of the prepared transactions that keep the process in this slot from its lock.
+pub fn prepared_holders(waiter: ProcNo) -> Vec<u32> {
+    let Some(tag) = awaited(waiter) else { return Vec::new() };
+    let mut numbers = Vec::new();
+    while_waits(waiter, tag, |process, _| {
+        // SAFETY: it waits, and the lock of that partition is held. A prepared transaction keeps its entry while it has locks.
+        unsafe {
+            let holders =
+                others(process).filter(|(other, conflicts)| (**other).pid == 0 && *conflicts != 0);
+            numbers.extend(holders.map(|(other, _)| (*other).xid.into_inner()));
+        }
+        true
+    });
+    numbers
+}
+
+/// Who else has or wants the lock that a process waits for, each with those of its modes that conflict.
+///
+/// # Safety
+/// It waits, and the lock of that partition is held while they are used: so the list stays as it is.
+unsafe fn others(process: *mut pg_sys::PGPROC) -> impl Iterator<Item = (*mut pg_sys::PGPROC, i32)> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let group = (*(*process).waitProcLock).groupLeader;
+        let conflicts = conflicts_of((*process).waitLockMode);
+        entries_of((*process).waitLock)
+            .filter(move |other| other.groupLeader != group)
+            .map(move |other| (other.tag.myProc, other.holdMask & conflicts))
+    }
 }
 
 /// Ends the wait of the process in this slot for `object` with the server's error for a deadlock.

@@ -34,13 +34,6 @@ pub fn awaited_object(procno: ProcNo) -> Option<Object> {
     object_of(&awaited(procno)?)
 }
 
-/// The number of the transaction for whose end the process in this slot waits. A hint, too.
-pub fn awaited_transaction(procno: ProcNo) -> Option<u32> {
-    let tag = awaited(procno)?;
-    (u32::from(tag.locktag_type) == pg_sys::LockTagType::LOCKTAG_TRANSACTION)
-        .then_some(tag.locktag_field1)
-}
-
 /// The one that a lock is of.
 pub(super) fn object_of(tag: &pg_sys::LOCKTAG) -> Option<Object> {
     match u32::from(tag.locktag_type) {

@@ -127,6 +127,7 @@ mod returning;
 mod reused_addresses;
 mod rewritten;
 mod rights;
+mod rings;
 mod role_settings;
 mod roles;
 mod room;
@@ -287,6 +288,7 @@ const GROUPS: &[&[Check]] = &[
     pending_checks::CHECKS,
     replica_mode::CHECKS,
     advisory::CHECKS,
+    rings::CHECKS,
     crowds::CHECKS,
     fresh_reads::CHECKS,
     awaited_rows::CHECKS,

@@ -20,7 +20,6 @@ checks!("row_waits":
     lock_timeout_and_cancel_end_the_wait,
     one_of_a_deadlock_gives_way,
     deadlock_through_a_commit,
-    deadlock_through_a_promise,
     stronger_lock_on_ones_own_row,
     schema_change_of_who_is_waited_for,
     a_hot_row_refuses_nobody,
@@ -244,40 +243,6 @@ fn deadlock_through_a_commit(a: &Arena) -> Result<()> {
     ensure!(x.is_ok() != y.is_ok(), "{x:?}, {y:?}");
     let winner = if x.is_ok() { "1;1" } else { "2;2" };
     a.expect("SELECT v FROM rw_through WHERE id IN (1, 100) ORDER BY id", winner)
-}
-
-/// A commit waits on node 2 for a session, that one for a session of node 3, and that one for the commit's row.
-fn deadlock_through_a_promise(a: &Arena) -> Result<()> {
-    if a.cluster.kind != crate::cluster::Kind::Multimaster {
-        return Ok(());
-    }
-    table(a, "rw_promise")?;
-    let (one, two, three) = (a.by_votes(1)?, a.on(2)?, a.on(3)?);
-    let add = |id: u8, v: u8| {
-        format!(
-            "INSERT INTO rw_promise AS r VALUES ({id}, 0) ON CONFLICT (id) DO UPDATE SET v = r.v + {v}"
-        )
-    };
-    one.run(&format!("SET statement_timeout = '15s'; BEGIN; {}; {}", add(1, 1), add(2, 1)))?;
-    two.run(&format!("BEGIN; {}", add(1, 10)))?;
-    let (committed, others) = Arena::both(
-        || one.run("COMMIT"),
-        || {
-            super::fresh_reads::await_promise(&three)?;
-            three.run("BEGIN")?;
-            while_waits_here(a, 3, &three, &add(2, 100), || {
-                let refused = two.refused(&add(2, 10));
-                two.run("ROLLBACK")?;
-                let refused = refused?;
-                ensure!(refused.state == "40P01", "{refused}");
-                Ok(())
-            })??;
-            anyhow::Ok(three.run("COMMIT")?)
-        },
-    );
-    others?;
-    committed?;
-    a.expect("SELECT v FROM rw_promise WHERE id <= 2 ORDER BY id", "1;101")
 }
 
 fn stronger_lock_on_ones_own_row(a: &Arena) -> Result<()> {

@@ -204,8 +204,8 @@ fn each_lock_of(at: ProcNo, mut each: impl FnMut(&pg_sys::LOCKTAG, i32)) {
 /// The pids of those who have or want a lock that has no fast path, each with the modes that it has; 0 is a prepared
 /// transaction. `None` if there may be none but such.
 pub fn users_of(tag: &pg_sys::LOCKTAG) -> Option<Vec<(i32, i32)>> {
-    // SAFETY: as in `each_lock_of`; the lists of unused slots are empty. A lock's own list, whose head is a link in each
-    // version, is guarded likewise. The count is of all requests, also of those that are granted.
+    // SAFETY: as in `each_lock_of`; the lists of unused slots are empty. A lock's own list is guarded likewise.
+    // The count is of all requests, also of those that are granted.
     unsafe {
         if pg_sys::LockWaiterCount(tag) == 0 {
             return Some(Vec::new());
@@ -217,8 +217,7 @@ pub fn users_of(tag: &pg_sys::LOCKTAG) -> Option<Vec<(i32, i32)>> {
             let mut locks =
                 lists.flat_map(|head| entries(head, OF_PROCESS)).map(|one| one.tag.myLock);
             let lock = locks.find(|lock| is_same_lock(&(**lock).tag, tag))?;
-            let users = entries((&raw mut (*lock).procLocks).cast(), OF_LOCK);
-            Some(users.map(|one| ((*one.tag.myProc).pid, one.holdMask)).collect())
+            Some(entries_of(lock).map(|one| ((*one.tag.myProc).pid, one.holdMask)).collect())
         })
     }
 }
@@ -235,6 +234,17 @@ pub fn is_same_lock(one: &pg_sys::LOCKTAG, other: &pg_sys::LOCKTAG) -> bool {
 /// Where an entry has its links for the list of its process, and for that of its lock.
 const OF_PROCESS: usize = core::mem::offset_of!(pg_sys::PROCLOCK, procLink);
 const OF_LOCK: usize = core::mem::offset_of!(pg_sys::PROCLOCK, lockLink);
+
+/// One for each who has or wants a lock.
+///
+/// # Safety
+/// Its partition is locked while they are used.
+pub unsafe fn entries_of<'a>(
+    lock: *mut pg_sys::LOCK,
+) -> impl Iterator<Item = &'a pg_sys::PROCLOCK> {
+    // SAFETY: the caller's promise. The head of its list is a link in each version.
+    unsafe { entries((&raw mut (*lock).procLocks).cast(), OF_LOCK) }
+}
 
 /// # Safety
 /// The head of a list with these links, whose partition is locked while the entries are used.

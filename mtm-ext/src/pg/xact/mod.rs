@@ -16,7 +16,7 @@ pub use checks::{
 pub use gate::{close_gate, pass_gate, pass_gate_of_roles};
 pub use lock_table::{await_lock_places, say_lock_table_is_full, transfer_fast_path_locks};
 pub use locks::{
-    exclusively_locked_relations, has_row_lock, holds_advisory_locks, is_same_lock,
+    entries_of, exclusively_locked_relations, has_row_lock, holds_advisory_locks, is_same_lock,
     is_trying_a_row, lock_again, lock_definitions_again, objects_locked_by, rewrites_catalogs,
     row_locked_relations, row_shared_relations, times_row_locked, try_lock_for_reading, users_of,
 };

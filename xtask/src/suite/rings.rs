@@ -1,0 +1,184 @@
+//! Deadlocks through several nodes end, whatever their sessions wait for. Each session of a ring has what the one before it
+//! wants. One that does not ask for rows gets its own at once, and waits in its COMMIT.
+
+use super::arena::Arena;
+use super::checks;
+use super::fresh_reads::await_promise;
+use super::row_waits::table;
+use crate::session::Session;
+use crate::torture::dice::Dice;
+use crate::wait::until;
+use anyhow::{Context, Result, ensure};
+use std::time::Duration;
+
+checks!("rings":
+    through_a_promised_row,
+    through_a_promised_table,
+    through_a_users_prepare,
+    of_all_kinds,
+);
+
+const DEADLOCK: &str = "40P01";
+const TIMES: &str = "SET deadlock_timeout = '50ms'; SET statement_timeout = '15s'";
+
+/// A session of a ring.
+#[derive(Debug)]
+struct Party {
+    node: usize,
+    /// Whether it asks other nodes for rows and tables.
+    asks: bool,
+    has: String,
+    wants: String,
+    /// It begins to wait when its node has promised a commit.
+    follows_promise: bool,
+}
+
+impl Party {
+    fn asking(node: usize, has: &str, wants: &str) -> Self {
+        let (has, wants) = (format!("BEGIN; {has}"), format!("{wants}; COMMIT"));
+        Self { node, asks: true, has, wants, follows_promise: false }
+    }
+
+    fn by_votes(node: usize, has: &str, wants: &str) -> Self {
+        Self { asks: false, ..Self::asking(node, has, wants) }
+    }
+
+    fn after_promise(self) -> Self {
+        Self { follows_promise: true, ..self }
+    }
+
+    fn begin(&self, a: &Arena) -> Result<Session> {
+        let session = if self.asks { a.on(self.node)? } else { a.by_votes(self.node)? };
+        session.run(TIMES)?;
+        session.run(&self.has)?;
+        Ok(session)
+    }
+}
+
+/// They begin to wait in this order. Returns the SQLSTATE of each, or "ok".
+fn close(a: &Arena, ring: &[Party]) -> Result<Vec<String>> {
+    let sessions: Vec<Session> = ring.iter().map(|party| party.begin(a)).collect::<Result<_>>()?;
+    std::thread::scope(|scope| {
+        let mut running = Vec::new();
+        for (party, session) in ring.iter().zip(&sessions) {
+            let looker = a.on(party.node)?;
+            if party.follows_promise {
+                await_promise(&looker)?;
+            }
+            let waits = format!(
+                "SELECT state = 'active' AND wait_event IS NOT NULL AND query_start < now() - interval '30 ms'
+                   FROM pg_stat_activity WHERE pid = {}",
+                session.backend()?
+            );
+            let statement = scope.spawn(|| {
+                let Err(error) = session.run(&party.wants) else { return Ok("ok".to_owned()) };
+                session.run("ROLLBACK").map(|_| error.state)
+            });
+            until("it waits or has ended", Duration::from_secs(20), || {
+                Ok((statement.is_finished() || looker.one(&waits)? == "t").then_some(()))
+            })?;
+            running.push(statement);
+        }
+        running.into_iter().map(|one| Ok(one.join().expect("no panic")?)).collect()
+    })
+}
+
+fn expect_ends(a: &Arena, ring: &[Party], expected: &[&str]) -> Result<()> {
+    let ends = close(a, ring)?;
+    ensure!(ends == expected, "{ends:?}");
+    Ok(())
+}
+
+/// An upsert waits within the server, and keeps other nodes from its row meanwhile.
+fn upsert(table: &str) -> String {
+    format!("INSERT INTO {table} AS r VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET v = r.v + 1")
+}
+
+fn tables<const N: usize>(a: &Arena, name: &str) -> Result<[String; N]> {
+    let names = std::array::from_fn(|at| format!("{name}_{at}"));
+    names.iter().try_for_each(|name| table(a, name))?;
+    Ok(names)
+}
+
+fn through_a_promised_row(a: &Arena) -> Result<()> {
+    let [first, second] = tables(a, "ri_row")?.map(|name| upsert(&name));
+    let ring = [
+        Party::by_votes(1, &second, &first),
+        Party::asking(3, "", &second).after_promise(),
+        Party::asking(2, &first, &second),
+    ];
+    expect_ends(a, &ring, &["ok", "ok", DEADLOCK])
+}
+
+/// Node 1 commits, node 2 is in its way, and a session of node 3 wants a table of what is promised there.
+fn ring_with_table(a: &Arena, name: &str) -> Result<[Party; 3]> {
+    let [first, second] = tables(a, name)?;
+    let lock = format!("LOCK {second} IN SHARE MODE");
+    let advisory = "SELECT pg_advisory_xact_lock(7500)";
+    Ok([
+        Party::by_votes(1, &upsert(&second), &upsert(&first)),
+        Party::by_votes(3, advisory, &lock).after_promise(),
+        Party::asking(2, &upsert(&first), advisory),
+    ])
+}
+
+fn through_a_promised_table(a: &Arena) -> Result<()> {
+    expect_ends(a, &ring_with_table(a, "ri_table")?, &["ok", "ok", DEADLOCK])
+}
+
+fn through_a_users_prepare(a: &Arena) -> Result<()> {
+    let mut ring = ring_with_table(a, "ri_prepare")?;
+    ring[0].wants = ring[0].wants.replace("COMMIT", "PREPARE TRANSACTION 'ri_prepare'");
+    let looker = a.on(1)?;
+    let (ends, committed) = Arena::both(
+        || expect_ends(a, &ring, &["ok", "ok", DEADLOCK]),
+        || {
+            let is_there = "SELECT count(*) FROM pg_prepared_xacts WHERE gid = 'ri_prepare'";
+            until("it is prepared", Duration::from_secs(30), || {
+                Ok((looker.one(is_there)? == "1").then_some(()))
+            })?;
+            anyhow::Ok(looker.run("COMMIT PREPARED 'ri_prepare'")?)
+        },
+    );
+    ends.and(committed).map(drop)
+}
+
+/// What a session may have of a table, and what keeps another one waiting for that.
+fn conflict(dice: &mut Dice, table: &str, key: usize) -> [String; 2] {
+    let write = [upsert(table), format!("UPDATE {table} SET v = v + 1 WHERE id = 1")];
+    let exclude = [format!("LOCK {table}"), format!("ALTER TABLE {table} ALTER v SET DEFAULT 1")];
+    let (write, exclude) = (dice.pick(&write).clone(), dice.pick(&exclude).clone());
+    let advisory = format!("SELECT pg_advisory_xact_lock(7510, {key})");
+    let all = [
+        [write.clone(), upsert(table)],
+        [format!("SELECT FROM {table} WHERE id = 1 FOR SHARE"), write.clone()],
+        [write.clone(), exclude.clone()],
+        [exclude.clone(), write],
+        [format!("SELECT FROM {table}"), exclude],
+        [advisory.clone(), advisory],
+    ];
+    dice.pick(&all).clone()
+}
+
+fn of_all_kinds(a: &Arena) -> Result<()> {
+    let names: [String; 5] = tables(a, "ri_all")?;
+    for seed in 1..=40 {
+        let mut dice = Dice::new(seed);
+        let size = *dice.pick(&[3, 4, 5]);
+        let conflicts: Vec<_> = (0..size).map(|at| conflict(&mut dice, &names[at], at)).collect();
+        let mut ring = Vec::new();
+        for at in 0..size {
+            let (has, wants) = (&conflicts[at][0], &conflicts[(at + 1) % size][1]);
+            let party = Party::asking(*dice.pick(&[1, 2, 3]), has, wants);
+            ring.push(Party { asks: dice.once_in(2), ..party });
+        }
+        dice.shuffle(&mut ring);
+        let ends = close(a, &ring).with_context(|| format!("{ring:#?}"))?;
+        let is_known = |end: &String| ["ok", "40001", DEADLOCK].contains(&end.as_str());
+        ensure!(
+            ends.iter().all(is_known) && ends.iter().any(|end| end == "ok"),
+            "{ends:?} of {ring:#?}"
+        );
+    }
+    Ok(())
+}

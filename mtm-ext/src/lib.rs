@@ -65,7 +65,6 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     preclaim_rows: hook::row_locks::preclaim,
     drop_preclaims: hook::row_locks::drop_preclaims,
     only_hold_rows: hook::row_locks::only_hold,
-    rows_waited_for: hook::row_locks::are_waited_for,
     part_begins: hook::row_locks::part_begins,
     part_ended: hook::row_locks::part_ended,
     rows_released: hook::row_locks::ended,

@@ -778,12 +778,6 @@ impl LockManager<'_> {
         followed
     }
 
-    /// Whether another node waits for the transaction of this process.
-    pub fn is_waited_for(&self, at: usize) -> bool {
-        let waits = |one: &Waiting| self.in_the_way_of(&one.request).any(|other| other == at);
-        self.shared.waiting.iter().flatten().take(self.shared.n_waiting as usize).any(waits)
-    }
-
     /// A search has come to the process at `at`, for which the searcher waits in the end.
     pub fn found(&mut self, at: usize, search: Search) -> Found {
         let Some(place) = self.places.get_mut(at) else { return Found::NoWait };

@@ -324,7 +324,7 @@ mod tests {
                 stripes: xid.0,
             },
             (_, 0) => LockMessage::Chase(search, request),
-            _ if xid.0 % 4 == 0 => LockMessage::ChaseSteps(search),
+            _ if xid.0 % 4 == 0 => LockMessage::ChaseSessions(search, xid.0 as i32),
             _ if xid.0 % 4 == 2 => LockMessage::ChaseLocker(search, ticket),
             _ if xid.0 % 4 == 1 => LockMessage::ChaseUsers(search, ticket),
             _ => LockMessage::ChaseApply(search, parts.gid),

@@ -3,6 +3,7 @@
 use crate::dmq;
 use crate::locks::proxies::{self, Seen};
 use crate::pg::lockwait::Obstacle;
+use crate::pg::node_sessions::AwaitsSessions;
 use crate::pg::proc::{self, ProcNo};
 use crate::pg::{lock_queue, lockwait, shmem};
 use core::cell::Cell;
@@ -155,8 +156,8 @@ fn follow_elsewhere(search: Search, at: usize) {
         Found::Wait(nodes, next) => send(nodes, next),
         Found::Enough => {}
         Found::NoWait if super::advisory::found(at, search) => {}
-        Found::NoWait if lockwait::AwaitsSteps::since(at as ProcNo).is_some() => {
-            chase(search, LockMessage::ChaseSteps);
+        Found::NoWait if AwaitsSessions::of(at as ProcNo).is_some() => {
+            chase(search, |search| LockMessage::ChaseSessions(search, proc::pid_of(at as ProcNo)));
         }
         Found::NoWait => {
             // Who commits waits for the votes of the others.

@@ -4,7 +4,7 @@
 use super::deadlocks::{self, send};
 use crate::locks::proxies;
 use crate::pg::callbacks::{Got, IsLost, Policy};
-use crate::pg::{lockwait, proc, session, shmem, timeouts};
+use crate::pg::{lockwait, node_sessions, proc, session, shmem, timeouts};
 use crate::transaction::statement_retry;
 use crate::{guc, report};
 use core::cell::{Cell, RefCell};
@@ -307,11 +307,6 @@ fn answering<R>(
     result
 }
 
-/// Whether another node's session waits for a row of this one.
-pub fn are_waited_for() -> bool {
-    LOCKS.get() && shmem::row_locks(|locks| locks.is_waited_for(proc::my_procno() as usize))
-}
-
 /// Another node says something about row locks.
 pub fn take(from: NodeId, message: LockMessage) {
     match message.search() {
@@ -340,11 +335,8 @@ fn handle(from: NodeId, message: LockMessage) {
             deadlocks::follow_each(shmem::row_locks(|locks| locks.chased(search, &request)));
         }
         LockMessage::ChaseApply(search, gid) => deadlocks::follow_apply(search, &gid),
-        LockMessage::ChaseSteps(search) => {
-            deadlocks::follow(
-                search,
-                lockwait::doing_steps().into_iter().map(|at| at as usize).collect(),
-            );
+        LockMessage::ChaseSessions(search, client) => {
+            deadlocks::follow(search, node_sessions::opened_by(from, client));
         }
         LockMessage::ChaseUsers(search, locker) => deadlocks::follow_proxy(search, locker),
         LockMessage::ChaseLocker(search, locker) => {

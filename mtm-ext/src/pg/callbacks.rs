@@ -70,8 +70,6 @@ pub struct Callbacks {
     /// It does not use these during a wait, in which other nodes may get them after so many microseconds. Whether it still
     /// has them.
     pub sleep_for_row: fn(u32, u64, &mut dyn FnMut()) -> bool,
-    /// Whether another node's session waits for a row of this one.
-    pub rows_waited_for: fn() -> bool,
     /// A part of the transaction begins that can be rolled back.
     pub part_begins: fn(),
     /// It has ended; whether it was rolled back.

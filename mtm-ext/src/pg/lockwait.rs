@@ -3,7 +3,6 @@
 use super::proc::{self, ProcNo};
 use super::shmem;
 use crate::pg::compat;
-use mtm_core::Instant;
 use pgrx::pg_sys::{self, Oid};
 
 /// Whether the process in this slot waits for a lock. Read without a lock: a hint.
@@ -211,48 +210,6 @@ pub fn is_outwaited() -> bool {
                 && shmem::node(|state| state.backends.get(i).is_none_or(|at| at.outwaits != pid))
         })
     }
-}
-
-/// While it lives, others see that this process waits for its sessions on other nodes, which do their part of a
-/// statement CONCURRENTLY. No server knows of that wait, and it may be part of a circle.
-#[derive(Debug)]
-#[must_use]
-pub struct AwaitsSteps(());
-
-impl AwaitsSteps {
-    /// From now on.
-    pub fn begin() -> Self {
-        let since = (proc::my_pid(), proc::now());
-        shmem::node(|state| state.mine().awaits_steps = Some(since));
-        Self(())
-    }
-
-    /// Since when the process in this slot waits so.
-    pub fn since(procno: ProcNo) -> Option<Instant> {
-        let (pid, since) = shmem::node(|state| state.backends.get(procno as usize)?.awaits_steps)?;
-        (pid == proc::pid_of(procno)).then_some(since)
-    }
-}
-
-impl Drop for AwaitsSteps {
-    fn drop(&mut self) {
-        shmem::node(|state| state.mine().awaits_steps = None);
-    }
-}
-
-/// This session is one that another node waits for so.
-pub fn does_step() {
-    shmem::node(|state| state.mine().does_step = proc::my_pid());
-}
-
-/// Slots of such sessions.
-pub fn doing_steps() -> Vec<ProcNo> {
-    shmem::node(|state| {
-        let all = (0..).zip(state.backends.iter());
-        all.filter(|(at, place)| place.does_step != 0 && place.does_step == proc::pid_of(*at))
-            .map(|(at, _)| at)
-            .collect()
-    })
 }
 
 /// What a process waits for.

@@ -1,8 +1,12 @@
-//! A node's sessions on another one end when either is lost. One that stands still or is cut off closes no connection, so
+//! A node's sessions on another one, and whose they are.
+//!
+//! They end when either node is lost. One that stands still or is cut off closes no connection, so
 //! its sessions would keep their locks and snapshots, and its answers be waited for, for hours or for ever.
 
 use super::conn::{Conn, ConnError};
-use super::{proc, shmem, sqlrun};
+use super::proc::{self, ProcNo};
+use super::shmem::{self, Errand, Opener};
+use super::sqlrun;
 use core::cell::Cell;
 use core::ffi::CStr;
 use core::sync::atomic::Ordering;
@@ -10,6 +14,8 @@ use mtm_core::{NodeId, NodeSet};
 
 /// The setting with the node that has opened a session. Older releases take it, and do not read it.
 const ORIGIN: &CStr = c"mtm_node.origin";
+/// That with the pid of its process there.
+const CLIENT: &CStr = c"mtm_node.client";
 
 thread_local! {
     /// This may be such a session, and has not begun a statement yet.
@@ -28,7 +34,8 @@ pub fn connect(
 ) -> Result<Conn, ConnError> {
     let header = shmem::header();
     let me = header.me().map_or(0, NodeId::get);
-    let mut settings = format!("-c {}={me}", ORIGIN.to_string_lossy());
+    let [origin, client] = [ORIGIN, CLIENT].map(CStr::to_string_lossy);
+    let mut settings = format!("-c {origin}={me} -c {client}={}", proc::my_pid());
     let mut keywords = keywords.to_vec();
     // A node that is cut off leaves nobody out. Keepalives tell it of connections that the others have given up.
     if !conninfo.contains("keepalives") {
@@ -56,9 +63,10 @@ pub fn statement_begins() {
 #[cold]
 fn note_origin() {
     let origin = sqlrun::setting_if_known(ORIGIN).and_then(|text| NodeId::new(text.parse().ok()?));
+    let pid = sqlrun::setting_if_known(CLIENT).and_then(|text| text.parse().ok()).unwrap_or(0);
     shmem::node(|state| {
         if let Some(mine) = state.backends.get_mut(proc::my_procno() as usize) {
-            mine.opened_by = origin.map(|origin| (proc::my_pid(), origin));
+            mine.opened_by = origin.map(|node| (proc::my_pid(), Opener { node, pid }));
         }
     });
 }
@@ -70,14 +78,52 @@ pub fn note_lost(lost: NodeSet) {
     if new.is_empty() {
         return;
     }
-    let all: Vec<_> = shmem::node(|state| state.backends.iter().map(|one| one.opened_by).collect());
-    for (at, session) in (0..).zip(all) {
-        if let Some((pid, origin)) = session
-            && new.contains(origin)
-            && proc::pid_of(at) == pid
-        {
+    for (_, pid, Opener { node: origin, .. }) in all() {
+        if new.contains(origin) {
             pgrx::log!("multimaster: ending process {pid}, a session of lost node {origin}");
             proc::terminate_pid(pid);
         }
+    }
+}
+
+/// The sessions of other nodes: slot, pid, and whose it is.
+fn all() -> Vec<(ProcNo, i32, Opener)> {
+    let lives = |(at, one): (ProcNo, &shmem::Backend)| {
+        let (pid, opener) = one.opened_by?;
+        (proc::pid_of(at) == pid).then_some((at, pid, opener))
+    };
+    shmem::node(|state| (0..).zip(state.backends.iter()).filter_map(lives).collect())
+}
+
+/// The slots of those that a process of another node has opened.
+pub fn opened_by(node: NodeId, pid: i32) -> Vec<usize> {
+    let its = all().into_iter().filter(|(.., opener)| *opener == Opener { node, pid });
+    its.map(|(at, ..)| at as usize).collect()
+}
+
+/// While it lives, others see that this process waits for its sessions on other nodes. No server knows of that wait, and it
+/// may be part of a circle.
+#[derive(Debug)]
+#[must_use]
+pub struct AwaitsSessions(());
+
+impl AwaitsSessions {
+    /// From now on.
+    pub fn begin(errand: Errand) -> Self {
+        shmem::node(|state| state.mine().awaits_sessions = Some((proc::my_pid(), errand)));
+        Self(())
+    }
+
+    /// What the sessions do, if the process in this slot waits so.
+    pub fn of(procno: ProcNo) -> Option<Errand> {
+        let (pid, errand) =
+            shmem::node(|state| state.backends.get(procno as usize)?.awaits_sessions)?;
+        (pid == proc::pid_of(procno)).then_some(errand)
+    }
+}
+
+impl Drop for AwaitsSessions {
+    fn drop(&mut self) {
+        shmem::node(|state| state.mine().awaits_sessions = None);
     }
 }

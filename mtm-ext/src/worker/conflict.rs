@@ -12,8 +12,9 @@
 use super::{finish_prepared, resolver};
 use crate::locks::proxies;
 use crate::pg::lockwait;
+use crate::pg::node_sessions::AwaitsSessions;
 use crate::pg::proc;
-use crate::pg::shmem::{self, Contested};
+use crate::pg::shmem::{self, Contested, Errand};
 use crate::rows::contested;
 use crate::{cluster, dmq, guc, machine};
 use core::sync::atomic::Ordering;
@@ -137,8 +138,11 @@ fn judge_apply(
     let chain = proxies::chain(worker, &workers(has_lost));
     // Those sessions may wait for what this transaction has locked on their nodes. It is the one to go: a
     // statement CONCURRENTLY would leave an invalid index behind.
-    let mut steps = chain.procs.iter().filter_map(|blocker| lockwait::AwaitsSteps::since(*blocker));
-    if steps.any(|begun| proc::now().since(begun.max(since)) >= STEPS_US) {
+    let is_long_step = |blocker: &proc::ProcNo| match AwaitsSessions::of(*blocker) {
+        Some(Errand::Step(begun)) => proc::now().since(begun.max(since)) >= STEPS_US,
+        Some(Errand::Users) | None => false,
+    };
+    if chain.procs.iter().any(is_long_step) {
         return refuse_apply(&theirs, worker, None);
     }
     if chain.procs.iter().any(|blocker| announced(*blocker).is_some()) {

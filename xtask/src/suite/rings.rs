@@ -15,6 +15,9 @@ checks!("rings":
     through_a_promised_row,
     through_a_promised_table,
     through_a_users_prepare,
+    through_a_wait_for_users,
+    through_an_index_that_waits_for_users,
+    not_through_anothers_wait_for_users,
     of_all_kinds,
 );
 
@@ -141,6 +144,42 @@ fn through_a_users_prepare(a: &Arena) -> Result<()> {
         },
     );
     ends.and(committed).map(drop)
+}
+
+fn through_a_wait_for_users(a: &Arena) -> Result<()> {
+    let [name] = tables(a, "ri_users")?;
+    let lock = "SELECT pg_advisory_xact_lock(7501)";
+    let ring = [
+        Party::by_votes(1, lock, &format!("TRUNCATE {name}")),
+        Party::asking(2, &upsert(&name), lock),
+    ];
+    expect_ends(a, &ring, &["ok", DEADLOCK])
+}
+
+/// A tool that migrates has an advisory lock. With the settings as they are installed.
+fn through_an_index_that_waits_for_users(a: &Arena) -> Result<()> {
+    let [name] = tables(a, "ri_index")?;
+    let lock = "SELECT pg_advisory_lock(7502)";
+    let wants = format!("CREATE INDEX CONCURRENTLY ON {name}(v)");
+    let ring = [
+        Party { has: lock.to_owned(), wants, ..Party::asking(1, "", "") },
+        Party::asking(2, &format!("ALTER TABLE {name} SET (fillfactor = 90)"), lock),
+    ];
+    expect_ends(a, &ring, &["ok", DEADLOCK])
+}
+
+/// Two changes wait for users of their tables. One user waits for the change that does not wait for him.
+fn not_through_anothers_wait_for_users(a: &Arena) -> Result<()> {
+    let [first, second] = tables(a, "ri_two")?;
+    let lock = "SELECT pg_advisory_xact_lock(7503)";
+    let patient = Party::asking(2, &upsert(&first), "SELECT pg_sleep(1)");
+    let ring = [
+        Party::by_votes(1, lock, &format!("TRUNCATE {first}")),
+        Party::by_votes(1, "", &format!("TRUNCATE {second}")),
+        Party::asking(2, &upsert(&second), lock),
+        patient,
+    ];
+    expect_ends(a, &ring, &["ok"; 4])
 }
 
 /// What a session may have of a table, and what keeps another one waiting for that.

@@ -33,8 +33,8 @@ pub enum LockMessage {
     Chase(Search, Request),
     /// It waits for whoever keeps the receiver from applying this transaction.
     ChaseApply(Search, Gid),
-    /// It waits for whoever keeps the receiver from doing its part of a statement CONCURRENTLY.
-    ChaseSteps(Search),
+    /// It waits for the sessions that the sender's process with this pid has on the receiver.
+    ChaseSessions(Search, i32),
     /// It waits for those whom the proxy of this locker waits for.
     ChaseUsers(Search, Ticket),
     /// It waits for a proxy of this locker.
@@ -124,7 +124,7 @@ impl LockMessage {
         match *self {
             Self::Chase(search, _)
             | Self::ChaseApply(search, _)
-            | Self::ChaseSteps(search)
+            | Self::ChaseSessions(search, _)
             | Self::ChaseUsers(search, _)
             | Self::ChaseLocker(search, _) => Some(search),
             _ => None,
@@ -165,9 +165,10 @@ impl LockMessage {
                 search.encode(&mut w);
                 gid.encode(&mut w);
             }
-            Self::ChaseSteps(search) => {
-                w.u8(b's');
+            Self::ChaseSessions(search, client) => {
+                w.u8(b'e');
                 search.encode(&mut w);
+                w.u32(client.cast_unsigned());
             }
             Self::ChaseUsers(search, locker) => {
                 w.u8(b'u');
@@ -209,7 +210,7 @@ impl LockMessage {
             b'b' => Self::Busy(Ticket::decode(&mut r)?, Strength::decode(&mut r)?),
             b'c' => Self::Chase(Search::decode(&mut r)?, Request::decode(&mut r)?),
             b'v' => Self::ChaseApply(Search::decode(&mut r)?, Gid::decode(&mut r)?),
-            b's' => Self::ChaseSteps(Search::decode(&mut r)?),
+            b'e' => Self::ChaseSessions(Search::decode(&mut r)?, r.u32()?.cast_signed()),
             b'u' => Self::ChaseUsers(Search::decode(&mut r)?, Ticket::decode(&mut r)?),
             b'l' => Self::ChaseLocker(Search::decode(&mut r)?, Ticket::decode(&mut r)?),
             b'o' => Self::Gone(Ticket::decode(&mut r)?),

@@ -3,8 +3,9 @@
 use super::roles::Roles;
 use crate::pg::callbacks::callbacks;
 use crate::pg::conn::{Answer, Conn, ConnError};
+use crate::pg::node_sessions::AwaitsSessions;
 use crate::pg::proc::{self, Interest};
-use crate::pg::{bgworker, lockwait, node_sessions, session, shmem, sqlrun};
+use crate::pg::{bgworker, node_sessions, session, shmem, sqlrun};
 use crate::{guc, report};
 use mtm_core::{Instant, NodeId, NodeSet};
 use mtm_logrep::ddl::{Flags, Message, Statement};
@@ -152,7 +153,8 @@ impl Peers {
     /// for them for ever. `text` says what the step is called now, or that nothing is left to do. Inside a
     /// transaction.
     pub(super) fn wait_for(&mut self, text: impl Fn() -> Option<Vec<u8>>) {
-        let _seen = (!self.is_here).then(lockwait::AwaitsSteps::begin);
+        let _seen =
+            (!self.is_here).then(|| AwaitsSessions::begin(shmem::Errand::Step(proc::now())));
         loop {
             // SAFETY: inside a transaction: others' changes are read as of now.
             unsafe { pg_sys::AcceptInvalidationMessages() };

@@ -47,7 +47,6 @@ pub(crate) fn perform(payload: &[u8]) {
         return;
     }
     let text = c_text(&statement.text);
-    lockwait::does_step();
     // What the origin has replicated before is committed here in a moment.
     while let Some((step, table, partition)) = transaction(|| read_detach(&text)) {
         match step {

@@ -38,6 +38,7 @@ pub(crate) use proxy::serve as serve_as_proxy;
 pub(super) use uncompared::lock_default_rights;
 
 use crate::pg::callbacks::{Policy, callbacks};
+use crate::pg::node_sessions::AwaitsSessions;
 use crate::pg::parse::tag;
 use crate::pg::{lockwait, proc, session, shmem, timeouts};
 use core::cell::RefCell;
@@ -208,6 +209,7 @@ fn serves() -> bool {
 
 /// `false` if there is no point in waiting any longer: then the rules for conflicts decide.
 fn wait(sessions: &mut Sessions, start: Instant) -> bool {
+    let _seen = AwaitsSessions::begin(shmem::Errand::Users);
     let mut next_look = proc::now().plus_us(timeouts::deadlock_us());
     while let Some((node, interest)) = sessions.next(shmem::other_members()) {
         let now = proc::now();
@@ -220,9 +222,9 @@ fn wait(sessions: &mut Sessions, start: Instant) -> bool {
             return false;
         }
         // Whom this transaction waits for may wait for what it holds from earlier statements. No server
-        // sees that circle whole, but each such one has somebody here who waits for this process.
+        // sees that circle whole. Who waits for this process on another node searches; who waits here may not.
         if now >= next_look {
-            if lockwait::is_waited_for() || (callbacks().rows_waited_for)() {
+            if lockwait::is_waited_for() {
                 return false;
             }
             next_look = now.plus_us(timeouts::deadlock_us());

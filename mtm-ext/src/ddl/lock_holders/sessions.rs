@@ -3,7 +3,7 @@
 use crate::guc;
 use crate::pg::conn::{Answer, Conn, ConnError};
 use crate::pg::proc::{self, Interest};
-use crate::pg::{session, shmem};
+use crate::pg::{node_sessions, session, shmem};
 use core::fmt::Write;
 use mtm_core::{Instant, NodeId, NodeSet};
 
@@ -90,7 +90,7 @@ impl Session {
 pub(super) fn connect(node: NodeId, prepare: &str) -> Result<Conn, ConnError> {
     let keywords = [("application_name", session::ADMIN)];
     let timeout = guc::connect_timeout_s(1).cast_signed().min(PATIENCE_S);
-    let mut conn = Conn::connect(&shmem::conninfo(node), &keywords, timeout)?;
+    let mut conn = node_sessions::connect(node, &shmem::conninfo(node), &keywords, timeout)?;
     conn.limit_waits(Some(PATIENCE_S as u64 * 1_000_000));
     conn.query(&[SETTINGS, prepare].concat(), &[])?;
     Ok(conn)

@@ -24,7 +24,8 @@ mod workers;
 pub use header::{Header, Peer};
 pub use layout::{init, is_there};
 pub use notes::{
-    Awaited, Backend, Contested, Follower, Locked, NodeState, Note, Pause, RefusalCopy,
+    Awaited, Backend, Contested, Errand, Follower, Locked, NodeState, Note, Opener, Pause,
+    RefusalCopy,
 };
 pub use text::Text;
 pub use workers::WorkerSlot;

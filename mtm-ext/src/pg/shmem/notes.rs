@@ -116,15 +116,12 @@ pub struct Backend {
     pub lock_wait: Option<(NodeId, u64, Instant)>,
     /// The process with this pid waits for users of tables before a schema change of another node.
     pub outwaits: i32,
-    /// The process with this pid waits, since then, until other nodes have done their part of a statement
-    /// CONCURRENTLY.
-    pub awaits_steps: Option<(i32, Instant)>,
-    /// The process with this pid does such a part for another node.
-    pub does_step: i32,
+    /// The process with this pid waits for its sessions on other nodes.
+    pub awaits_sessions: Option<(i32, Errand)>,
     /// The process with this pid works for the cluster, and passes proxies.
     pub of_nodes: i32,
-    /// The process with this pid is a session of that node.
-    pub opened_by: Option<(i32, NodeId)>,
+    /// The process with this pid is a session of another node.
+    pub opened_by: Option<(i32, Opener)>,
     /// The process with this pid has executed LISTEN.
     pub listens: i32,
     /// The process with this pid, in this database, has been allowed to write messages into the log because everybody was.
@@ -174,6 +171,24 @@ impl Locked {
     pub fn tables(self) -> impl Iterator<Item = u32> {
         self.0.into_iter().filter(|table| *table != 0)
     }
+}
+
+/// Who has opened a session on this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Opener {
+    /// Its node.
+    pub node: NodeId,
+    /// Its pid there.
+    pub pid: i32,
+}
+
+/// What the sessions of a process do on other nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Errand {
+    /// They wait for users of tables (specs/adr/0311).
+    Users,
+    /// Their part of a statement CONCURRENTLY, since then (specs/adr/0310).
+    Step(Instant),
 }
 
 /// A transaction that goes with another process', which speaks for both (specs/adr/0008).
@@ -238,8 +253,7 @@ impl Backend {
         waits: false,
         lock_wait: None,
         outwaits: 0,
-        awaits_steps: None,
-        does_step: 0,
+        awaits_sessions: None,
         of_nodes: 0,
         opened_by: None,
         listens: 0,

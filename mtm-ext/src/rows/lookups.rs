@@ -81,7 +81,7 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc, mut later: Option<&mut P
             {
                 let wanted = conditions(plan, table.into(), query.params);
                 if let Some(later) = later.as_mut()
-                    && keys_of_index(plan) > wanted.len()
+                    && computes_keys(plan, wanted.len())
                     && later.insert(place)
                 {
                     continue;
@@ -182,6 +182,22 @@ unsafe fn scanned_by(plan: *mut pg_sys::Plan) -> Option<usize> {
     }
 }
 
+/// What a scan asks of its indexes.
+///
+/// # Safety
+/// A node of a plan.
+unsafe fn index_conditions(plan: *mut pg_sys::Plan) -> *mut pg_sys::List {
+    // SAFETY: the caller's promise; the tag says what it is.
+    unsafe {
+        match (*plan).type_ {
+            NodeTag::T_IndexScan => (*plan.cast::<pg_sys::IndexScan>()).indexqualorig,
+            NodeTag::T_IndexOnlyScan => (*plan.cast::<pg_sys::IndexOnlyScan>()).recheckqual,
+            NodeTag::T_BitmapHeapScan => (*plan.cast::<pg_sys::BitmapHeapScan>()).bitmapqualorig,
+            _ => core::ptr::null_mut(),
+        }
+    }
+}
+
 /// What a row must fulfil before a scan computes anything of it, in columns that every promised transaction has noted. An
 /// index is valid only when all who did not know it have ended.
 ///
@@ -195,13 +211,9 @@ unsafe fn conditions(
     // SAFETY: the caller's promise; the tags say what the nodes are, and lists hold what they are said to.
     unsafe {
         let of = |list| cells(list).map(|cell| condition(cell.ptr_value.cast(), parameters));
+        let of_index = of(index_conditions(plan)).flatten();
         match (*plan).type_ {
-            NodeTag::T_IndexScan => {
-                of((*plan.cast::<pg_sys::IndexScan>()).indexqualorig).flatten().collect()
-            }
-            NodeTag::T_BitmapHeapScan => {
-                of((*plan.cast::<pg_sys::BitmapHeapScan>()).bitmapqualorig).flatten().collect()
-            }
+            NodeTag::T_IndexScan | NodeTag::T_BitmapHeapScan => of_index.collect(),
             NodeTag::T_IndexOnlyScan => {
                 let scan = &*plan.cast::<pg_sys::IndexOnlyScan>();
                 let in_table = |one: Condition| {
@@ -209,7 +221,7 @@ unsafe fn conditions(
                     let column = column((*entry.cast::<pg_sys::TargetEntry>()).expr.cast())?;
                     Some(Condition { column, ..one })
                 };
-                of(scan.recheckqual).flatten().filter_map(in_table).collect()
+                of_index.filter_map(in_table).collect()
             }
             _ => {
                 // They are checked in this order, and another kind could fail for a row with other keys.
@@ -256,23 +268,20 @@ unsafe fn alternatives(
     }
 }
 
-/// How many [`conditions`] a scan of one index has once all values are known. On the inner side of a join they are not yet.
+/// Whether a scan of one index has more [`conditions`] than the `known` ones when it runs, as on the inner side of a join.
 ///
 /// # Safety
 /// As [`conditions`].
-unsafe fn keys_of_index(plan: *mut pg_sys::Plan) -> usize {
+unsafe fn computes_keys(plan: *mut pg_sys::Plan, known: usize) -> bool {
     // SAFETY: the caller's promise; the tags say what the nodes are, and lists hold what they are said to.
     unsafe {
-        let all = match (*plan).type_ {
-            NodeTag::T_IndexScan => (*plan.cast::<pg_sys::IndexScan>()).indexqualorig,
-            NodeTag::T_IndexOnlyScan => (*plan.cast::<pg_sys::IndexOnlyScan>()).recheckqual,
-            NodeTag::T_BitmapHeapScan if tag((*plan).lefttree) == NodeTag::T_BitmapIndexScan => {
-                (*(*plan).lefttree.cast::<pg_sys::BitmapIndexScan>()).indexqualorig
-            }
-            _ => return 0,
-        };
-        let equalities = cells(all).filter_map(|cell| sides(cell.ptr_value.cast()));
-        equalities.filter(|sides| sides.iter().any(|side| column(*side).is_some())).count()
+        let all = || cells(index_conditions(plan));
+        let has_one_index = tag(plan) != NodeTag::T_BitmapHeapScan
+            || tag((*plan).lefttree) == NodeTag::T_BitmapIndexScan;
+        let equalities = all().filter_map(|cell| sides(cell.ptr_value.cast()));
+        let keys = equalities.filter(|sides| sides.iter().any(|side| column(*side).is_some()));
+        // Mostly all are known, and need not be read again.
+        has_one_index && all().count() > known && keys.count() > known
     }
 }
 

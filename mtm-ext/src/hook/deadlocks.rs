@@ -67,7 +67,8 @@ pub(super) fn follow_each(first: Vec<(usize, Search)>) {
         follow_elsewhere(search, at as usize);
         let Some((search, blockers)) = awaited_by(search, at, &all) else { continue };
         let promised = promised_holders(at, &blockers);
-        let waits = !(blockers.is_empty() && promised.is_empty());
+        let parallel = lockwait::parallel_with(at);
+        let waits = !(blockers.is_empty() && promised.is_empty() && parallel.is_empty());
         // It may have committed since it was found, and wait in its next transaction.
         if from.is_some_and(|from| waits && !lockwait::next_to(from).contains(&at)) {
             continue;
@@ -76,6 +77,11 @@ pub(super) fn follow_each(first: Vec<(usize, Search)>) {
             if !chased.contains(&(gid, search)) {
                 chased.push((gid, search));
                 chase(search, |search| LockMessage::ChaseApply(search, gid));
+            }
+        }
+        for other in parallel {
+            if !reached.iter().any(|one| (one.0, one.1) == (other, search)) {
+                reached.push((other, search, None));
             }
         }
         for blocker in blockers {

@@ -87,8 +87,9 @@ fn has_passed(waiter: ProcNo, one: &Seen) -> bool {
 pub fn passed_by(waiter: ProcNo, all: &[Seen]) -> Vec<i32> {
     let origin = |one: &Seen| one.proxy.locker.ticket.node;
     let own = all.iter().find(|one| one.at == waiter).map(origin);
-    // The leader of a parallel query has the table already, and waits for its workers unseen.
-    let passes_all = is_of_nodes(waiter) || lockwait::is_parallel_worker(waiter);
+    // A parallel worker goes where its leader has gone.
+    let leader = lockwait::leader_of(waiter).unwrap_or(waiter);
+    let passes_all = is_of_nodes(leader) || leader != waiter && lock_queue::is_had_by_group(waiter);
     let first = first_at(waiter);
     let passes = |one: &&Seen| {
         own.map_or(passes_all, |own| own == origin(one))

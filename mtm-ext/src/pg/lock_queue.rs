@@ -92,6 +92,16 @@ pub fn prepared_holders(waiter: ProcNo) -> Vec<u32> {
     numbers
 }
 
+/// Whether a process of its parallel query has the lock, in whatever mode, for which the one in this slot waits.
+pub fn is_had_by_group(waiter: ProcNo) -> bool {
+    let Some(tag) = awaited(waiter) else { return false };
+    // SAFETY: it waits, and the lock of that partition is held.
+    while_waits(waiter, tag, |process, _| unsafe {
+        let group = (*(*process).waitProcLock).groupLeader;
+        entries_of((*process).waitLock).any(|one| one.groupLeader == group && one.holdMask != 0)
+    })
+}
+
 /// Who else has or wants the lock that a process waits for, each with those of its modes that conflict.
 ///
 /// # Safety

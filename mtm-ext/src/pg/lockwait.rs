@@ -111,22 +111,33 @@ pub fn has_users(table: Oid, mode: i32) -> bool {
     count > 0
 }
 
-/// Whether the process in this slot works for another one's parallel query. Read without a lock: a hint.
-pub fn is_parallel_worker(procno: ProcNo) -> bool {
-    // SAFETY: as in `is_waiting`; a slot that has a pid is within the array.
-    proc::pid_of(procno) != 0
-        && unsafe {
-            let at = (*pg_sys::ProcGlobal).allProcs.add(procno as usize);
-            let leader = (&raw const (*at).lockGroupLeader).read_volatile();
-            !leader.is_null() && leader != at
-        }
+/// The leader of the parallel query in which the process in this slot takes part; it may be that itself. Read without a
+/// lock: a hint.
+pub fn leader_of(procno: ProcNo) -> Option<ProcNo> {
+    if proc::pid_of(procno) == 0 {
+        return None;
+    }
+    // SAFETY: as in `is_waiting`; a slot that has a pid is within the array, and so is its leader.
+    unsafe {
+        let at = (*pg_sys::ProcGlobal).allProcs.add(procno as usize);
+        (&raw const (*at).lockGroupLeader).read_volatile().as_ref().map(|it| compat::number_of(it))
+    }
+}
+
+/// The other processes of that query. They wait for each other, and no lock shows it.
+pub fn parallel_with(procno: ProcNo) -> Vec<ProcNo> {
+    let Some(leader) = leader_of(procno) else { return Vec::new() };
+    slots().filter(|at| *at != procno && leader_of(*at) == Some(leader)).collect()
+}
+
+fn slots() -> impl Iterator<Item = ProcNo> {
+    // SAFETY: a number that does not change while the server runs.
+    0..unsafe { (*pg_sys::ProcGlobal).allProcCount }.cast_signed()
 }
 
 /// Slots of all processes that wait for a lock. Read without a lock: a hint.
 pub fn waiters() -> Vec<ProcNo> {
-    // SAFETY: a number that does not change while the server runs.
-    let count = unsafe { (*pg_sys::ProcGlobal).allProcCount };
-    (0..count.cast_signed()).filter(|procno| is_waiting(*procno)).collect()
+    slots().filter(|procno| is_waiting(*procno)).collect()
 }
 
 /// Whether this process' transaction has this very lock on the object.

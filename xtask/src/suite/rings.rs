@@ -18,6 +18,7 @@ checks!("rings":
     through_a_wait_for_users,
     through_an_index_that_waits_for_users,
     not_through_anothers_wait_for_users,
+    through_a_parallel_worker,
     of_all_kinds,
 );
 
@@ -180,6 +181,32 @@ fn not_through_anothers_wait_for_users(a: &Arena) -> Result<()> {
         patient,
     ];
     expect_ends(a, &ring, &["ok"; 4])
+}
+
+/// A query of which only a parallel worker reads this table. Returns what it needs before, and itself.
+pub(super) fn read_by_worker(a: &Arena, name: &str) -> Result<[String; 2]> {
+    a.run(
+        1,
+        &format!(
+            "CREATE FUNCTION {name}_count() RETURNS bigint PARALLEL SAFE STABLE LANGUAGE plpgsql
+               AS $$ BEGIN RETURN (SELECT count(*) FROM {name}); END $$"
+        ),
+    )?;
+    let force = "SELECT set_config(name, 'on', false) FROM pg_settings
+                  WHERE name IN ('force_parallel_mode', 'debug_parallel_query')";
+    Ok([force.to_owned(), format!("SELECT {name}_count()")])
+}
+
+fn through_a_parallel_worker(a: &Arena) -> Result<()> {
+    let [name] = tables(a, "ri_parallel")?;
+    let [force, read] = read_by_worker(a, &name)?;
+    let [first, second] = [7504, 7505].map(|key| format!("SELECT pg_advisory_xact_lock({key})"));
+    let ring = [
+        Party::asking(1, &format!("{first}; {force}"), &read),
+        Party::asking(1, &format!("LOCK {name}"), &second),
+        Party::asking(2, &second, &first),
+    ];
+    expect_ends(a, &ring, &["ok", "ok", DEADLOCK])
 }
 
 /// What a session may have of a table, and what keeps another one waiting for that.

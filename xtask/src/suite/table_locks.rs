@@ -4,7 +4,7 @@
 use super::arena::{Arena, flat};
 use super::checks;
 use super::failing::admin;
-use super::row_waits::{table, while_waits};
+use super::row_waits::{table, while_waits, while_waits_here};
 use crate::cluster::Kind;
 use crate::session::Session;
 use crate::wait::until;
@@ -18,6 +18,7 @@ checks!("table_locks":
     nowait_is_refused_by_users,
     savepoints_and_partitions,
     deadlocks_end,
+    a_parallel_worker_waits_too,
     who_is_waited_for_locks_first,
     who_has_waited_finds_the_new_definition,
     who_is_waited_for_goes_first_in_a_circle,
@@ -632,5 +633,20 @@ fn a_deadlock_has_one_victim(a: &Arena) -> Result<()> {
         })?;
         ensure!(states.iter().flatten().eq(["40P01"]), "round {round}: {states:?}");
     }
+    Ok(())
+}
+
+/// For a table that its leader does not have.
+fn a_parallel_worker_waits_too(a: &Arena) -> Result<()> {
+    table(a, "tl_worker")?;
+    let [force, read] = super::rings::read_by_worker(a, "tl_worker")?;
+    let (reader, locker) = (a.on(1)?, a.on(2)?);
+    reader.run(&force)?;
+    locker.run("BEGIN; LOCK tl_worker; DELETE FROM tl_worker")?;
+    let got =
+        while_waits_here(a, 1, &reader, &format!("SET lock_timeout = '20s'; {read}"), || {
+            Ok(locker.run("ROLLBACK").map(drop)?)
+        })??;
+    ensure!(flat(&got) == "10", "{}", flat(&got));
     Ok(())
 }

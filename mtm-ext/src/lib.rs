@@ -57,6 +57,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     lock_row: hook::row_locks::lock,
     lock_row_unless: hook::row_locks::lock_unless,
     search_users: hook::deadlocks::search_users,
+    search_sessions: hook::deadlocks::search_sessions,
     advisory_locks_travel: hook::advisory::travel,
     rows_locked: hook::row_locks::count,
     takes_values: hook::row_locks::takes_values,

@@ -24,6 +24,7 @@ mod preclaims;
 mod proxies;
 mod request;
 mod search_budget;
+mod sessions_wait;
 mod sleepers;
 
 pub use batches::Rows;
@@ -32,6 +33,7 @@ pub use message::LockMessage;
 pub use proxies::{Awaiting, Locker, Met, Proxy, Used, table_bit};
 pub use request::{Purpose, Request, Row, Search, Span, Strength, Ticket};
 pub use search_budget::SearchBudget;
+pub use sessions_wait::SessionsWait;
 
 use crate::place_set::PlaceSet;
 use batches::Loans;

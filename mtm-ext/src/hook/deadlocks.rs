@@ -2,8 +2,8 @@
 
 use crate::dmq;
 use crate::locks::proxies::{self, Seen};
+use crate::pg::awaits_sessions::AwaitsSessions;
 use crate::pg::lockwait::Obstacle;
-use crate::pg::node_sessions::AwaitsSessions;
 use crate::pg::proc::{self, ProcNo};
 use crate::pg::{lock_queue, lockwait, shmem};
 use core::cell::Cell;
@@ -34,6 +34,13 @@ pub fn search_users() {
     let me = proc::my_procno() as usize;
     if let Some((nodes, search)) = shmem::row_locks(|locks| locks.search_users(me)) {
         send(nodes.intersection(shmem::other_members()), search);
+    }
+}
+
+/// The same for its sessions.
+pub fn search_sessions() {
+    if let Some(search) = AwaitsSessions::of(proc::my_procno(), |wait, _| wait.search()) {
+        send(shmem::other_members(), search);
     }
 }
 
@@ -76,7 +83,7 @@ pub(super) fn follow_each(first: Vec<(usize, Search)>) {
         for gid in promised {
             if !chased.contains(&(gid, search)) {
                 chased.push((gid, search));
-                chase(search, |search| LockMessage::ChaseApply(search, gid));
+                chase_commit(search, gid);
             }
         }
         for other in parallel {
@@ -148,27 +155,26 @@ fn promised_holders(waiter: ProcNo, blockers: &[ProcNo]) -> Vec<Gid> {
     })
 }
 
-/// Sends a search on to all other members, unless it has come too far.
-fn chase(search: Search, message: impl FnOnce(Search) -> LockMessage) {
-    if let Some(hops) = search.hops.checked_sub(1) {
-        send(shmem::other_members(), message(Search { hops, ..search }));
+/// Goes on at the members that have not voted for this transaction.
+fn chase_commit(search: Search, gid: Gid) {
+    if let Some(hops) = search.hops.checked_sub(1).filter(|_| search.passes_commits()) {
+        send(shmem::other_members(), LockMessage::ChaseApply(Search { hops, ..search }, gid));
     }
 }
 
 /// Goes on where a process of this node waits for other nodes.
 fn follow_elsewhere(search: Search, at: usize) {
-    match shmem::row_locks(|locks| locks.found(at, search)) {
+    let others = shmem::other_members();
+    let found = AwaitsSessions::of(at as ProcNo, |wait, _| wait.found(search, others));
+    match found.unwrap_or_else(|| shmem::row_locks(|locks| locks.found(at, search))) {
         Found::Deadlock | Found::GoesFirst => proc::wake(at as ProcNo),
         Found::Wait(nodes, next) => send(nodes, next),
         Found::Enough => {}
         Found::NoWait if super::advisory::found(at, search) => {}
-        Found::NoWait if AwaitsSessions::of(at as ProcNo).is_some() => {
-            chase(search, |search| LockMessage::ChaseSessions(search, proc::pid_of(at as ProcNo)));
-        }
         Found::NoWait => {
             // Who commits waits for the votes of the others.
             if let Some(gid) = shmem::node(|state| state.backends.get(at)?.announced()) {
-                chase(search, |search| LockMessage::ChaseApply(search, gid));
+                chase_commit(search, gid);
             }
         }
     }

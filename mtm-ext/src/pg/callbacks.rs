@@ -53,6 +53,8 @@ pub struct Callbacks {
     pub lock_row_unless: fn(Row, (Strength, Purpose), Policy, IsLost<'_>) -> Got,
     /// This session has waited long for its proxies: searches for a deadlock.
     pub search_users: fn(),
+    /// The same for its sessions on other nodes.
+    pub search_sessions: fn(),
     /// Whether other nodes are asked for this session's advisory locks.
     pub advisory_locks_travel: fn() -> bool,
     /// How many rows this session's transaction has locked.

@@ -3,6 +3,7 @@
 //! Every wait is a latch wait, so that a worker can be told to stop at any time. Who must not wait
 //! at all opens its connections with [`super::connecting::Opening`].
 
+use super::awaits_sessions::AwaitsSessions;
 use super::dns::{self, Lookup, Way};
 use super::proc::{self, Interest};
 use super::shmem;
@@ -441,7 +442,7 @@ impl Conn {
     }
 
     fn next_result(&mut self) -> Result<Option<PgResult>, ConnError> {
-        let start = proc::now();
+        let (start, mut seen) = (proc::now(), None);
         loop {
             let sent = match self.answer()? {
                 Answer::Part(result) => return Ok(result),
@@ -453,7 +454,11 @@ impl Conn {
                 return Err(ConnError::Connection(why));
             }
             let wait_us = self.next_look(left)?;
-            proc::wait(Some(Interest { fd: self.fd(), read: true, write: !sent }), wait_us);
+            let interest = Interest { fd: self.fd(), read: true, write: !sent };
+            if !proc::wait(Some(interest), wait_us).socket && self.node.is_some() {
+                // That session may wait for a lock.
+                seen.get_or_insert_with(|| AwaitsSessions::begin(shmem::Errand::Query));
+            }
             proc::check_interrupts();
             self.consume()?;
         }

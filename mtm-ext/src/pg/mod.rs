@@ -7,6 +7,7 @@
 #![allow(non_snake_case, reason = "functions of PostgreSQL keep their names")]
 
 pub mod ask_servers;
+pub mod awaits_sessions;
 pub mod bgworker;
 pub mod callbacks;
 pub mod catalog;

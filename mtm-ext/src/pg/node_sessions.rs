@@ -5,7 +5,7 @@
 
 use super::conn::{Conn, ConnError};
 use super::proc::{self, ProcNo};
-use super::shmem::{self, Errand, Opener};
+use super::shmem::{self, Opener};
 use super::sqlrun;
 use core::cell::Cell;
 use core::ffi::CStr;
@@ -99,31 +99,4 @@ fn all() -> Vec<(ProcNo, i32, Opener)> {
 pub fn opened_by(node: NodeId, pid: i32) -> Vec<usize> {
     let its = all().into_iter().filter(|(.., opener)| *opener == Opener { node, pid });
     its.map(|(at, ..)| at as usize).collect()
-}
-
-/// While it lives, others see that this process waits for its sessions on other nodes. No server knows of that wait, and it
-/// may be part of a circle.
-#[derive(Debug)]
-#[must_use]
-pub struct AwaitsSessions(());
-
-impl AwaitsSessions {
-    /// From now on.
-    pub fn begin(errand: Errand) -> Self {
-        shmem::node(|state| state.mine().awaits_sessions = Some((proc::my_pid(), errand)));
-        Self(())
-    }
-
-    /// What the sessions do, if the process in this slot waits so.
-    pub fn of(procno: ProcNo) -> Option<Errand> {
-        let (pid, errand) =
-            shmem::node(|state| state.backends.get(procno as usize)?.awaits_sessions)?;
-        (pid == proc::pid_of(procno)).then_some(errand)
-    }
-}
-
-impl Drop for AwaitsSessions {
-    fn drop(&mut self) {
-        shmem::node(|state| state.mine().awaits_sessions = None);
-    }
 }

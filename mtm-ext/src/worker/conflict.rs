@@ -11,8 +11,8 @@
 
 use super::{finish_prepared, resolver};
 use crate::locks::proxies;
+use crate::pg::awaits_sessions::AwaitsSessions;
 use crate::pg::lockwait;
-use crate::pg::node_sessions::AwaitsSessions;
 use crate::pg::proc;
 use crate::pg::shmem::{self, Contested, Errand};
 use crate::rows::contested;
@@ -138,11 +138,11 @@ fn judge_apply(
     let chain = proxies::chain(worker, &workers(has_lost));
     // Those sessions may wait for what this transaction has locked on their nodes. It is the one to go: a
     // statement CONCURRENTLY would leave an invalid index behind.
-    let is_long_step = |blocker: &proc::ProcNo| match AwaitsSessions::of(*blocker) {
-        Some(Errand::Step(begun)) => proc::now().since(begun.max(since)) >= STEPS_US,
-        Some(Errand::Users) | None => false,
+    let is_long_step = |_: &mut _, errand| match errand {
+        Errand::Step(begun) => proc::now().since(begun.max(since)) >= STEPS_US,
+        Errand::Query => false,
     };
-    if chain.procs.iter().any(is_long_step) {
+    if chain.procs.iter().any(|blocker| AwaitsSessions::of(*blocker, is_long_step) == Some(true)) {
         return refuse_apply(&theirs, worker, None);
     }
     if chain.procs.iter().any(|blocker| announced(*blocker).is_some()) {

@@ -18,6 +18,8 @@ checks!("rings":
     through_a_wait_for_users,
     through_an_index_that_waits_for_users,
     not_through_anothers_wait_for_users,
+    of_two_indexes,
+    through_a_query_on_another_node,
     through_a_parallel_worker,
     of_all_kinds,
 );
@@ -181,6 +183,44 @@ fn not_through_anothers_wait_for_users(a: &Arena) -> Result<()> {
         patient,
     ];
     expect_ends(a, &ring, &["ok"; 4])
+}
+
+/// Each waits for a writer on the other node, and that one there for the other index. Nobody waits for a row.
+fn of_two_indexes(a: &Arena) -> Result<()> {
+    let [first, second] = tables(a, "ri_both")?;
+    let index = |node, table: &str| Party {
+        has: format!("CREATE INDEX {table}_v ON {table}(v)"),
+        wants: format!("DROP INDEX CONCURRENTLY {table}_v"),
+        ..Party::asking(node, "", "")
+    };
+    let writer = |node, written: &str, analyzed: &str| {
+        Party::asking(node, &upsert(written), &format!("ANALYZE {analyzed}"))
+    };
+    let ring = [
+        index(1, &first),
+        index(2, &second),
+        writer(1, &second, &first),
+        writer(2, &first, &second),
+    ];
+    expect_ends(a, &ring, &["ok", DEADLOCK, "ok", "ok"])
+}
+
+/// SET LOGGED reads the rows of other nodes. The last one keeps it from waiting for their users first.
+fn through_a_query_on_another_node(a: &Arena) -> Result<()> {
+    let [name] = tables(a, "ri_logged")?;
+    a.run(1, "CREATE UNLOGGED TABLE ri_unlogged(id int PRIMARY KEY)")?;
+    let lock = "SELECT pg_advisory_xact_lock(7506)";
+    let changes = format!("{lock}; SELECT FROM {name}");
+    let asks = "DO $$ BEGIN
+        WHILE NOT EXISTS (SELECT FROM pg_locks WHERE relation = 'ri_unlogged'::regclass AND NOT granted) LOOP
+          PERFORM pg_sleep(0.01);
+        END LOOP; END $$";
+    let ring = [
+        Party::by_votes(1, "", &format!("TRUNCATE {name}")),
+        Party::by_votes(1, &changes, "ALTER TABLE ri_unlogged SET LOGGED"),
+        Party::by_votes(2, "LOCK ri_unlogged", &format!("{asks}; {lock}")),
+    ];
+    expect_ends(a, &ring, &["ok", "ok", DEADLOCK])
 }
 
 /// A query of which only a parallel worker reads this table. Returns what it needs before, and itself.

@@ -1,11 +1,11 @@
 //! Sessions on the other nodes, in which they do their part of a statement at the same time.
 
 use super::roles::Roles;
+use crate::pg::awaits_sessions::AwaitsSessions;
 use crate::pg::callbacks::callbacks;
 use crate::pg::conn::{Answer, Conn, ConnError};
-use crate::pg::node_sessions::AwaitsSessions;
 use crate::pg::proc::{self, Interest};
-use crate::pg::{bgworker, node_sessions, session, shmem, sqlrun};
+use crate::pg::{bgworker, node_sessions, session, shmem, sqlrun, timeouts};
 use crate::{guc, report};
 use mtm_core::{Instant, NodeId, NodeSet};
 use mtm_logrep::ddl::{Flags, Message, Statement};
@@ -155,6 +155,7 @@ impl Peers {
     pub(super) fn wait_for(&mut self, text: impl Fn() -> Option<Vec<u8>>) {
         let _seen =
             (!self.is_here).then(|| AwaitsSessions::begin(shmem::Errand::Step(proc::now())));
+        let mut search = proc::now().plus_us(timeouts::deadlock_us());
         loop {
             // SAFETY: inside a transaction: others' changes are read as of now.
             unsafe { pg_sys::AcceptInvalidationMessages() };
@@ -165,6 +166,14 @@ impl Peers {
             }
             if self.look() {
                 return;
+            }
+            if AwaitsSessions::of(proc::my_procno(), |wait, _| wait.gives_way()) == Some(true) {
+                report::deadlock();
+            }
+            // Nobody else may search: two such statements can wait for each other through locks of the servers.
+            if search <= proc::now() && session::writes(Protocol::THIRD) {
+                search = proc::now().plus_us(timeouts::deadlock_us());
+                (callbacks().search_sessions)();
             }
             // Who builds another index here waits for older snapshots, and its origin for him.
             // SAFETY: no catalog is being read; the next look-up takes a new one.

@@ -37,8 +37,8 @@ pub(crate) use on_peer::await_users;
 pub(crate) use proxy::serve as serve_as_proxy;
 pub(super) use uncompared::lock_default_rights;
 
+use crate::pg::awaits_sessions::AwaitsSessions;
 use crate::pg::callbacks::{Policy, callbacks};
-use crate::pg::node_sessions::AwaitsSessions;
 use crate::pg::parse::tag;
 use crate::pg::{lockwait, proc, session, shmem, timeouts};
 use core::cell::RefCell;
@@ -209,7 +209,7 @@ fn serves() -> bool {
 
 /// `false` if there is no point in waiting any longer: then the rules for conflicts decide.
 fn wait(sessions: &mut Sessions, start: Instant) -> bool {
-    let _seen = AwaitsSessions::begin(shmem::Errand::Users);
+    let _seen = AwaitsSessions::begin(shmem::Errand::Query);
     let mut next_look = proc::now().plus_us(timeouts::deadlock_us());
     while let Some((node, interest)) = sessions.next(shmem::other_members()) {
         let now = proc::now();

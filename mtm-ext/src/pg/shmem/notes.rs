@@ -7,6 +7,7 @@ use crate::pg::xact;
 use mtm_core::{GenNum, Gid, Instant, NodeId, NodeSet, Token};
 use mtm_generations as generations;
 use mtm_node::group::{Arrival, Groups, Rhythm};
+use mtm_node::lock_manager::SessionsWait;
 use mtm_node::message::{MAX_TEXT, Refusal};
 use mtm_node::place_set::PlaceSet;
 use mtm_node::reach::Reach;
@@ -116,8 +117,8 @@ pub struct Backend {
     pub lock_wait: Option<(NodeId, u64, Instant)>,
     /// The process with this pid waits for users of tables before a schema change of another node.
     pub outwaits: i32,
-    /// The process with this pid waits for its sessions on other nodes.
-    pub awaits_sessions: Option<(i32, Errand)>,
+    /// A process waits for its sessions on other nodes.
+    pub awaits_sessions: Option<(SessionsWait, Errand)>,
     /// The process with this pid works for the cluster, and passes proxies.
     pub of_nodes: i32,
     /// The process with this pid is a session of another node.
@@ -185,8 +186,8 @@ pub struct Opener {
 /// What the sessions of a process do on other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Errand {
-    /// They wait for users of tables (specs/adr/0311).
-    Users,
+    /// A query, or the wait for users of tables (specs/adr/0311).
+    Query,
     /// Their part of a statement CONCURRENTLY, since then (specs/adr/0310).
     Step(Instant),
 }

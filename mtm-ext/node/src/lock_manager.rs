@@ -70,7 +70,8 @@ impl Searches {
     /// Who waits with this ticket searches for a deadlock.
     pub(crate) const fn begin(&mut self, mine: Ticket) -> Search {
         self.begun = self.begun.wrapping_add(1);
-        Search { victim: mine, number: self.begun, hops: MOST_HOPS }
+        let hops = if self.begun.is_multiple_of(FAR_EVERY) { u8::MAX } else { MOST_HOPS };
+        Search { victim: mine, number: self.begun, hops }
     }
 
     /// A search comes to who waits with this ticket.
@@ -104,6 +105,8 @@ pub const ASK_AGAIN_US: u64 = 250_000;
 const FORGET_US: u64 = 20 * ASK_AGAIN_US;
 /// Through so many transactions a search for a deadlock goes.
 const MOST_HOPS: u8 = 32;
+/// One of so many searches goes as far as any can. Those of bystanders may go round a circle until their end.
+const FAR_EVERY: u8 = 8;
 
 #[derive(Clone, Copy, Debug)]
 struct Wanted {

@@ -21,6 +21,7 @@ checks!("rings":
     of_two_indexes,
     through_a_query_on_another_node,
     through_a_parallel_worker,
+    of_forty,
     of_all_kinds,
 );
 
@@ -247,6 +248,15 @@ fn through_a_parallel_worker(a: &Arena) -> Result<()> {
         Party::asking(2, &second, &first),
     ];
     expect_ends(a, &ring, &["ok", "ok", DEADLOCK])
+}
+
+fn of_forty(a: &Arena) -> Result<()> {
+    let lock = |at: usize| format!("SELECT pg_advisory_xact_lock(7507, {})", at % 40);
+    let party = |at| Party::asking(1 + at % 3, &lock(at), &lock(at + 1));
+    let ends = close(a, &(0..40).map(party).collect::<Vec<_>>())?;
+    let refused: Vec<_> = ends.iter().filter(|end| *end != "ok").collect();
+    ensure!(refused == [DEADLOCK], "{ends:?}");
+    Ok(())
 }
 
 /// What a session may have of a table, and what keeps another one waiting for that.

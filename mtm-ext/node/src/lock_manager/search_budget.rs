@@ -22,7 +22,7 @@ impl SearchBudget {
 
     /// Whether a search that has arrived is followed. If all were dropped alike, none would come round a long circle.
     pub const fn admits(self, search: Search, now: Instant) -> bool {
-        let bursts = if search.hops < MOST_HOPS { 2 } else { 1 };
+        let bursts = if matches!(search.hops, MOST_HOPS | u8::MAX) { 1 } else { 2 };
         self.full.since(now) < bursts * BURST_US * SHARE
     }
 

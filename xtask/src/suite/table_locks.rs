@@ -4,7 +4,7 @@
 use super::arena::{Arena, flat};
 use super::checks;
 use super::failing::admin;
-use super::row_waits::{table, while_waits, while_waits_here};
+use super::row_waits::{table, while_waits};
 use crate::cluster::Kind;
 use crate::session::Session;
 use crate::wait::until;
@@ -642,11 +642,10 @@ fn a_parallel_worker_waits_too(a: &Arena) -> Result<()> {
     let [force, read] = super::rings::read_by_worker(a, "tl_worker")?;
     let (reader, locker) = (a.on(1)?, a.on(2)?);
     reader.run(&force)?;
-    locker.run("BEGIN; LOCK tl_worker; DELETE FROM tl_worker")?;
-    let got =
-        while_waits_here(a, 1, &reader, &format!("SET lock_timeout = '20s'; {read}"), || {
-            Ok(locker.run("ROLLBACK").map(drop)?)
-        })??;
-    ensure!(flat(&got) == "10", "{}", flat(&got));
+    locker.run("BEGIN; LOCK tl_worker")?;
+    let error = reader.refused(&format!("SET lock_timeout = '500ms'; {read}"))?;
+    ensure!(error.state == "55P03", "{error}");
+    locker.run("ROLLBACK")?;
+    ensure!(reader.one(&read)? == "10");
     Ok(())
 }

@@ -1,14 +1,15 @@
 //! Searches for deadlocks on their way through this node: from those who are waited for to those whom they wait for.
 
-use crate::dmq;
 use crate::locks::proxies::{self, Seen};
 use crate::pg::awaits_sessions::AwaitsSessions;
 use crate::pg::lockwait::Obstacle;
 use crate::pg::proc::{self, ProcNo};
 use crate::pg::{lock_queue, lockwait, shmem};
+use crate::{cluster, dmq};
 use core::cell::Cell;
 use mtm_core::{Gid, NodeSet};
 use mtm_node::lock_manager::{Found, LockMessage, Met, Search, SearchBudget, Ticket};
+use mtm_node::protocol::Protocol;
 use mtm_node::wire::Wire;
 
 pub(super) fn send(nodes: NodeSet, message: LockMessage) {
@@ -39,7 +40,9 @@ pub fn search_users() {
 
 /// The same for its sessions.
 pub fn search_sessions() {
-    if let Some(search) = AwaitsSessions::of(proc::my_procno(), |wait, _| wait.search()) {
+    if cluster::writes(Protocol::THIRD)
+        && let Some(search) = AwaitsSessions::of(proc::my_procno(), |wait, _| wait.search())
+    {
         send(shmem::other_members(), search);
     }
 }

@@ -457,7 +457,8 @@ impl Conn {
             let interest = Interest { fd: self.fd(), read: true, write: !sent };
             if !proc::wait(Some(interest), wait_us).socket && self.node.is_some() {
                 // That session may wait for a lock.
-                seen.get_or_insert_with(|| AwaitsSessions::begin(shmem::Errand::Query));
+                seen.get_or_insert_with(|| AwaitsSessions::begin(shmem::Errand::Query))
+                    .heed_deadlocks();
             }
             proc::check_interrupts();
             self.consume()?;

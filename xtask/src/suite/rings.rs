@@ -20,6 +20,7 @@ checks!("rings":
     not_through_anothers_wait_for_users,
     of_two_indexes,
     through_a_query_on_another_node,
+    of_a_query_and_a_commit,
     through_a_parallel_worker,
     of_forty,
     of_all_kinds,
@@ -206,22 +207,37 @@ fn of_two_indexes(a: &Arena) -> Result<()> {
     expect_ends(a, &ring, &["ok", DEADLOCK, "ok", "ok"])
 }
 
-/// SET LOGGED reads the rows of other nodes. The last one keeps it from waiting for their users first.
+/// SET LOGGED of node 1 reads the rows of node 2, where somebody `has` the table and then `wants` more. The first session
+/// keeps it from waiting for users before that.
+fn ring_with_query(a: &Arena, name: &str, has: &str, wants: &str) -> Result<[Party; 3]> {
+    let [other] = tables(a, name)?;
+    a.run(1, &format!("CREATE UNLOGGED TABLE {name}(id int PRIMARY KEY)"))?;
+    let changes = format!("SELECT pg_advisory_xact_lock(7506); SELECT FROM {other}");
+    let is_read = format!(
+        "DO $$ BEGIN
+           WHILE NOT EXISTS (SELECT FROM pg_locks WHERE relation = '{name}'::regclass AND NOT granted) LOOP
+             PERFORM pg_sleep(0.01);
+           END LOOP; END $$"
+    );
+    Ok([
+        Party::by_votes(1, "", &format!("TRUNCATE {other}")),
+        Party::by_votes(1, &changes, &format!("ALTER TABLE {name} SET LOGGED")),
+        Party::by_votes(2, has, &format!("{is_read}; {wants}")),
+    ])
+}
+
 fn through_a_query_on_another_node(a: &Arena) -> Result<()> {
-    let [name] = tables(a, "ri_logged")?;
-    a.run(1, "CREATE UNLOGGED TABLE ri_unlogged(id int PRIMARY KEY)")?;
     let lock = "SELECT pg_advisory_xact_lock(7506)";
-    let changes = format!("{lock}; SELECT FROM {name}");
-    let asks = "DO $$ BEGIN
-        WHILE NOT EXISTS (SELECT FROM pg_locks WHERE relation = 'ri_unlogged'::regclass AND NOT granted) LOOP
-          PERFORM pg_sleep(0.01);
-        END LOOP; END $$";
-    let ring = [
-        Party::by_votes(1, "", &format!("TRUNCATE {name}")),
-        Party::by_votes(1, &changes, "ALTER TABLE ri_unlogged SET LOGGED"),
-        Party::by_votes(2, "LOCK ri_unlogged", &format!("{asks}; {lock}")),
-    ];
-    expect_ends(a, &ring, &["ok", "ok", DEADLOCK])
+    expect_ends(
+        a,
+        &ring_with_query(a, "ri_logged", "LOCK ri_logged", lock)?,
+        &["ok", "ok", DEADLOCK],
+    )
+}
+
+fn of_a_query_and_a_commit(a: &Arena) -> Result<()> {
+    let ring = ring_with_query(a, "ri_asked", "ALTER TABLE ri_asked ADD v int", "")?;
+    expect_ends(a, &ring, &["ok", DEADLOCK, "ok"])
 }
 
 /// A query of which only a parallel worker reads this table. Returns what it needs before, and itself.

@@ -1,10 +1,12 @@
-//! A process waits for its own sessions on other nodes, as during a statement CONCURRENTLY. It is the last one to give way
-//! in a deadlock, since it would leave an invalid index.
+//! A process waits for its own sessions on other nodes. In a deadlock it gives way only if nobody waits for a lock of the
+//! cluster; last of all a statement CONCURRENTLY, which would leave an invalid index.
 
 use super::{Found, LockMessage, Passed, Search, Searches, Ticket};
 use mtm_core::{NodeId, NodeSet};
 
-/// The clock of its searches: everybody else's ticket is later, so they end at whoever searches himself.
+/// The clock of its searches: those of others are no earlier, so it ends at whoever searches himself.
+const EARLY: u64 = 1;
+/// That of such a statement.
 const LAST_RESORT: u64 = 0;
 
 impl Search {
@@ -28,7 +30,13 @@ impl SessionsWait {
     /// That of the process at this place.
     #[must_use]
     pub const fn new(node: NodeId, place: u32, pid: i32) -> Self {
-        Self { pid, ticket: Ticket { clock: LAST_RESORT, node, place }, searches: Searches::NONE }
+        Self { pid, ticket: Ticket { clock: EARLY, node, place }, searches: Searches::NONE }
+    }
+
+    /// The same for a statement CONCURRENTLY.
+    #[must_use]
+    pub const fn last_to_give_way(self) -> Self {
+        Self { ticket: Ticket { clock: LAST_RESORT, ..self.ticket }, ..self }
     }
 
     /// It has lasted long: what its node asks the others, to find a deadlock.
@@ -89,15 +97,20 @@ mod tests {
     #[test]
     fn a_bystanders_search_goes_round_once() {
         let (mut ring, mut searches) = ([on(1), on(2)], Searches::NONE);
-        let search = searches.begin(Ticket { clock: 1, ..ring[0].ticket });
+        let search = searches.begin(Ticket { clock: 2, ..ring[0].ticket });
         assert_eq!(go_round(&mut ring, search), (Found::Enough, 2));
     }
 
     #[test]
-    fn its_search_ends_at_who_searches_himself() {
-        let (search, mut searches) = (on(3).search().search().unwrap(), Searches::NONE);
-        let first = Ticket { clock: 1, ..on(1).ticket };
-        assert!(matches!(searches.pass(first, search), Passed::Enough));
+    fn a_statement_concurrently_leaves_it_to_a_query() {
+        for (first, second) in [(1, 2), (2, 1)] {
+            let mut ring = [on(first), on(second).last_to_give_way()];
+            let searches = [ring[0].search(), ring[1].search()].map(|one| one.search().unwrap());
+            go_round(&mut ring, searches[1]);
+            ring.reverse();
+            go_round(&mut ring, searches[0]);
+            assert_eq!(ring.map(|one| one.gives_way()), [false, true]);
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::pg::awaits_sessions::AwaitsSessions;
 use crate::pg::callbacks::callbacks;
 use crate::pg::conn::{Answer, Conn, ConnError};
 use crate::pg::proc::{self, Interest};
-use crate::pg::{bgworker, node_sessions, session, shmem, sqlrun, timeouts};
+use crate::pg::{bgworker, node_sessions, session, shmem, sqlrun};
 use crate::{guc, report};
 use mtm_core::{Instant, NodeId, NodeSet};
 use mtm_logrep::ddl::{Flags, Message, Statement};
@@ -153,9 +153,8 @@ impl Peers {
     /// for them for ever. `text` says what the step is called now, or that nothing is left to do. Inside a
     /// transaction.
     pub(super) fn wait_for(&mut self, text: impl Fn() -> Option<Vec<u8>>) {
-        let _seen =
+        let mut seen =
             (!self.is_here).then(|| AwaitsSessions::begin(shmem::Errand::Step(proc::now())));
-        let mut search = proc::now().plus_us(timeouts::deadlock_us());
         loop {
             // SAFETY: inside a transaction: others' changes are read as of now.
             unsafe { pg_sys::AcceptInvalidationMessages() };
@@ -167,14 +166,7 @@ impl Peers {
             if self.look() {
                 return;
             }
-            if AwaitsSessions::of(proc::my_procno(), |wait, _| wait.gives_way()) == Some(true) {
-                report::deadlock();
-            }
-            // Nobody else may search: two such statements can wait for each other through locks of the servers.
-            if search <= proc::now() && session::writes(Protocol::THIRD) {
-                search = proc::now().plus_us(timeouts::deadlock_us());
-                (callbacks().search_sessions)();
-            }
+            seen.iter_mut().for_each(AwaitsSessions::heed_deadlocks);
             // Who builds another index here waits for older snapshots, and its origin for him.
             // SAFETY: no catalog is being read; the next look-up takes a new one.
             unsafe { pg_sys::InvalidateCatalogSnapshot() };

@@ -3,7 +3,6 @@
 //! Every wait is a latch wait, so that a worker can be told to stop at any time. Who must not wait
 //! at all opens its connections with [`super::connecting::Opening`].
 
-use super::awaits_sessions::AwaitsSessions;
 use super::dns::{self, Lookup, Way};
 use super::proc::{self, Interest};
 use super::shmem;
@@ -13,6 +12,9 @@ use mtm_core::NodeId;
 use pq_sys as pq;
 use std::ffi::{CStr, CString};
 use thiserror::Error;
+
+/// Is called again and again while an answer is waited for, and dropped after that.
+type Meanwhile = Box<dyn FnMut()>;
 
 /// What went wrong on a connection.
 #[derive(Clone, Debug, Error)]
@@ -88,6 +90,8 @@ pub struct Conn {
     replicates: bool,
     /// The node at the other end, if no answer is waited for once it is lost.
     node: Option<NodeId>,
+    /// What to begin when an answer is slow to come.
+    pub(super) when_slow: Option<fn() -> Meanwhile>,
 }
 
 /// What libpq waits for while it connects.
@@ -323,7 +327,8 @@ impl Conn {
         // SAFETY: a new connection, and a function that needs no argument.
         unsafe { pq::PQsetNoticeProcessor(raw, Some(log_notice), core::ptr::null_mut()) };
         let replicates = extra.iter().any(|(key, _)| *key == "replication");
-        let conn = Self { raw, id: new_id(), patience_us: None, replicates, node: None };
+        let conn =
+            Self { raw, id: new_id(), patience_us: None, replicates, node: None, when_slow: None };
         // SAFETY: `raw` is a connection being made.
         if unsafe { pq::PQstatus(raw) } == pq::ConnStatusType::CONNECTION_BAD {
             return Err(conn.error());
@@ -442,7 +447,7 @@ impl Conn {
     }
 
     fn next_result(&mut self) -> Result<Option<PgResult>, ConnError> {
-        let (start, mut seen) = (proc::now(), None);
+        let (start, mut meanwhile) = (proc::now(), None);
         loop {
             let sent = match self.answer()? {
                 Answer::Part(result) => return Ok(result),
@@ -455,10 +460,10 @@ impl Conn {
             }
             let wait_us = self.next_look(left)?;
             let interest = Interest { fd: self.fd(), read: true, write: !sent };
-            if !proc::wait(Some(interest), wait_us).socket && self.node.is_some() {
-                // That session may wait for a lock.
-                seen.get_or_insert_with(|| AwaitsSessions::begin(shmem::Errand::Query))
-                    .heed_deadlocks();
+            if !proc::wait(Some(interest), wait_us).socket
+                && let Some(begin) = self.when_slow
+            {
+                meanwhile.get_or_insert_with(begin)();
             }
             proc::check_interrupts();
             self.consume()?;

@@ -3,9 +3,10 @@
 //! They end when either node is lost. One that stands still or is cut off closes no connection, so
 //! its sessions would keep their locks and snapshots, and its answers be waited for, for hours or for ever.
 
+use super::awaits_sessions::AwaitsSessions;
 use super::conn::{Conn, ConnError};
 use super::proc::{self, ProcNo};
-use super::shmem::{self, Opener};
+use super::shmem::{self, Errand, Opener};
 use super::sqlrun;
 use core::cell::Cell;
 use core::ffi::CStr;
@@ -44,7 +45,13 @@ pub fn connect(
     }
     keywords.push(("options", &settings));
     let watched = Some(node).filter(|node| !header.lost_set().contains(*node));
-    Conn::connect_to(watched, conninfo, &keywords, timeout_s)
+    let mut conn = Conn::connect_to(watched, conninfo, &keywords, timeout_s)?;
+    // That session may wait for a lock.
+    conn.when_slow = Some(|| {
+        let mut seen = AwaitsSessions::begin(Errand::Query);
+        Box::new(move || seen.heed_deadlocks())
+    });
+    Ok(conn)
 }
 
 /// A superuser logs in under one of the nodes' names. The server has not read his settings yet.

@@ -176,6 +176,24 @@ pub fn with_any_snapshot(body: impl FnOnce()) {
     if unsafe { pg_sys::ActiveSnapshotSet() } { body() } else { with_snapshot(body) }
 }
 
+/// Runs `body` before a client's utility statement, which gets a new snapshot afterwards. Its transaction's own stays, if
+/// it has one.
+pub fn without_snapshot(body: impl FnOnce()) {
+    // SAFETY: inside a transaction, and nothing has been read by these snapshots. The portal gives its own up and takes the
+    // next as at a procedure's COMMIT.
+    unsafe {
+        let has_it = |portal: &&mut pg_sys::PortalData| {
+            pg_sys::ActiveSnapshotSet() && portal.portalSnapshot == pg_sys::GetActiveSnapshot()
+        };
+        let Some(portal) = pg_sys::ActivePortal.as_mut().filter(has_it) else { return body() };
+        portal.portalSnapshot = core::ptr::null_mut();
+        pg_sys::PopActiveSnapshot();
+        pg_sys::InvalidateCatalogSnapshot();
+        body();
+        pg_sys::EnsurePortalSnapshotExists();
+    }
+}
+
 /// A relation's name, without its schema; empty if it is gone.
 pub fn relation_name(relation: pg_sys::Oid) -> String {
     // SAFETY: a syscache lookup inside a transaction; the copy is palloc'd.

@@ -19,6 +19,8 @@ checks!("concurrently_races":
     its_role_is_renamed_in_the_middle,
     a_detach_goes_before_who_waits_for_it,
     a_circle_through_an_advisory_lock,
+    instances_that_start_together_take_turns,
+    a_turn_is_awaited_until_the_timeout,
     at_the_same_moment,
     one_shortly_after_the_other,
 );
@@ -38,7 +40,11 @@ fn an_open_change_is_waited_for(a: &Arena) -> Result<()> {
     ] {
         let held = writer(a, 2, &format!("ALTER TABLE cr_open ADD {column} int"))?;
         during(a, 1, statement, || {
-            comes_true(a, 2, &waits_for("virtualxid"))?;
+            comes_true(
+                a,
+                1,
+                "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event_type = 'Lock'",
+            )?;
             Ok(held.run("COMMIT").map(drop)?)
         })??;
     }
@@ -187,6 +193,51 @@ fn a_circle_through_an_advisory_lock(a: &Arena) -> Result<()> {
     ensure!(error.state == "40P01", "{error}");
     first.run("SELECT pg_advisory_unlock_all()")?;
     Ok(())
+}
+
+/// Each node's session runs its statement at the same moment, with `#` as the node's number. All succeed.
+fn instances_that_start_together_take_turns(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE cr_turn AS SELECT g AS v FROM generate_series(1, 2000) g")?;
+    let sessions = [a.on(1)?, a.on(2)?, a.on(3)?];
+    let steps = [
+        ("CREATE INDEX CONCURRENTLY IF NOT EXISTS cr_turn_v ON cr_turn(v)", "1"),
+        ("CREATE UNIQUE INDEX CONCURRENTLY cr_turn_# ON cr_turn(v)", "4"),
+        ("DROP INDEX CONCURRENTLY IF EXISTS cr_turn_v", "3"),
+        ("DROP INDEX CONCURRENTLY cr_turn_#", "0"),
+    ];
+    let valid = "SELECT count(*) FROM pg_index WHERE indrelid = 'cr_turn'::regclass AND indisvalid";
+    for (statement, count) in steps.into_iter().cycle().take(3 * steps.len()) {
+        std::thread::scope(|scope| {
+            let start = |(node, session): (usize, _)| {
+                let statement = statement.replace('#', &node.to_string());
+                scope.spawn(move || Session::run(session, &statement).map(drop))
+            };
+            let running: Vec<_> = (1..).zip(&sessions).map(start).collect();
+            running.into_iter().try_for_each(|one| one.join().expect("no panic"))
+        })
+        .context(statement)?;
+        a.expect(valid, count)?;
+    }
+    a.expect(&indexes("cr_turn"), "~")
+}
+
+/// Who gives up leaves nothing behind, and his session goes on.
+fn a_turn_is_awaited_until_the_timeout(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE cr_late(v int); CREATE INDEX cr_late_v ON cr_late(v)")?;
+    let (reader, late) = (writer(a, 1, "SELECT FROM cr_late")?, a.on(2)?);
+    let create = "CREATE INDEX CONCURRENTLY cr_late_w ON cr_late(v)";
+    during(a, 1, "DROP INDEX CONCURRENTLY cr_late_v", || {
+        comes_true(a, 1, &waits_for("virtualxid"))?;
+        late.run("SET lock_timeout = '200ms'")?;
+        let error = late.refused(create);
+        reader.run("COMMIT")?;
+        let error = error?;
+        ensure!(error.state == "55P03", "{error}");
+        Ok(())
+    })??;
+    a.expect(&indexes("cr_late"), "~")?;
+    late.run("RESET lock_timeout")?;
+    Ok(late.run(create).map(drop)?)
 }
 
 fn at_the_same_moment(a: &Arena) -> Result<()> {

@@ -161,16 +161,19 @@ fn through_a_wait_for_users(a: &Arena) -> Result<()> {
     expect_ends(a, &ring, &["ok", DEADLOCK])
 }
 
-/// A tool that migrates has an advisory lock. With the settings as they are installed.
+/// A tool that migrates has an advisory lock.
 fn through_an_index_that_waits_for_users(a: &Arena) -> Result<()> {
     let [name] = tables(a, "ri_index")?;
-    let lock = "SELECT pg_advisory_lock(7502)";
-    let wants = format!("CREATE INDEX CONCURRENTLY ON {name}(v)");
-    let ring = [
-        Party { has: lock.to_owned(), wants, ..Party::asking(1, "", "") },
-        Party::asking(2, &format!("ALTER TABLE {name} SET (fillfactor = 90)"), lock),
-    ];
-    expect_ends(a, &ring, &["ok", DEADLOCK])
+    for (asks, key) in [(true, 7502), (false, 7508)] {
+        let lock = format!("SELECT pg_advisory_lock({key})");
+        let wants = format!("CREATE INDEX CONCURRENTLY ON {name}(v)");
+        let ring = [
+            Party { has: lock.clone(), wants, asks, ..Party::asking(1, "", "") },
+            Party::asking(2, &format!("ALTER TABLE {name} SET (fillfactor = 90)"), &lock),
+        ];
+        expect_ends(a, &ring, &["ok", DEADLOCK])?;
+    }
+    Ok(())
 }
 
 /// Two changes wait for users of their tables. One user waits for the change that does not wait for him.

@@ -40,7 +40,7 @@ pub(super) use uncompared::lock_default_rights;
 use crate::pg::awaits_sessions::AwaitsSessions;
 use crate::pg::callbacks::{Policy, callbacks};
 use crate::pg::parse::tag;
-use crate::pg::{lockwait, proc, session, shmem, timeouts};
+use crate::pg::{lockwait, proc, session, shmem, sqlrun, timeouts};
 use core::cell::RefCell;
 use locker::Need;
 use mtm_core::{Instant, NodeId};
@@ -119,10 +119,15 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
     if passed != 0 {
         (callbacks().await_promised)(&Reads::with_locks(passed), &mut || (), None);
     }
-    // What is done CONCURRENTLY takes its locks on each node itself.
-    if locker::is_on() && !tables.are_beside_writers {
+    if locker::is_on() {
         let need = if lock.is_some() { Need::Exclusion } else { Need::Change };
-        locker::lock(Target::all(tables), if nowait { Policy::Ask } else { Policy::Wait }, need);
+        let policy = if nowait { Policy::Ask } else { Policy::Wait };
+        let (is_concurrent, targets) = (is_alone && tables.are_beside_writers, Target::all(tables));
+        match is_concurrent {
+            // It may wait for the build of an index, which waits for all older snapshots.
+            true => sqlrun::without_snapshot(|| locker::lock(targets, policy, need)),
+            false => locker::lock(targets, policy, need),
+        }
         // SAFETY: the caller's promise.
         unsafe {
             if new_names::follows_table(stmt) {

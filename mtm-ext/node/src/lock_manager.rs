@@ -70,8 +70,7 @@ impl Searches {
     /// Who waits with this ticket searches for a deadlock.
     pub(crate) const fn begin(&mut self, mine: Ticket) -> Search {
         self.begun = self.begun.wrapping_add(1);
-        let hops = if self.begun.is_multiple_of(FAR_EVERY) { u8::MAX } else { MOST_HOPS };
-        Search { victim: mine, number: self.begun, hops }
+        Search { victim: mine, number: self.begun, hops: first_hops(self.begun) }
     }
 
     /// A search comes to who waits with this ticket.
@@ -107,6 +106,11 @@ const FORGET_US: u64 = 20 * ASK_AGAIN_US;
 const MOST_HOPS: u8 = 32;
 /// One of so many searches goes as far as any can. Those of bystanders may go round a circle until their end.
 const FAR_EVERY: u8 = 8;
+
+/// With how many the search of this number begins.
+const fn first_hops(number: u8) -> u8 {
+    if number.is_multiple_of(FAR_EVERY) { u8::MAX } else { MOST_HOPS }
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Wanted {

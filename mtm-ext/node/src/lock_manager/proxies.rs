@@ -9,7 +9,7 @@
 //! circles, and others end at a tentative lock. Nor is a circle a deadlock in which somebody only stands in line.
 
 use super::{
-    Found, LockManager, LockMessage, MOST_HOPS, Passed, Request, Search, Searches, Ticket,
+    Found, LockManager, LockMessage, Passed, Request, Search, Searches, Ticket, first_hops,
 };
 use mtm_core::{Gid, NodeSet};
 
@@ -30,7 +30,11 @@ impl Search {
     pub(crate) const fn in_line(self, waiter: Ticket) -> Self {
         match self.victim.clock {
             IN_LINE => self,
-            _ => Self { victim: Ticket { clock: IN_LINE, ..waiter }, hops: MOST_HOPS, ..self },
+            _ => Self {
+                victim: Ticket { clock: IN_LINE, ..waiter },
+                hops: first_hops(self.number),
+                ..self
+            },
         }
     }
 

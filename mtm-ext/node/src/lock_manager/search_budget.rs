@@ -1,7 +1,7 @@
 //! How much time a process gives to searches for deadlocks. It also carries heartbeats and votes, which must not wait behind
 //! the searches of hundreds of sessions. One that is dropped is begun again after `deadlock_timeout`.
 
-use super::{MOST_HOPS, Search};
+use super::{Search, first_hops};
 use mtm_core::Instant;
 
 /// In the long run they get one part in so many.
@@ -22,7 +22,7 @@ impl SearchBudget {
 
     /// Whether a search that has arrived is followed. If all were dropped alike, none would come round a long circle.
     pub const fn admits(self, search: Search, now: Instant) -> bool {
-        let bursts = if matches!(search.hops, MOST_HOPS | u8::MAX) { 1 } else { 2 };
+        let bursts = if search.hops == first_hops(search.number) { 1 } else { 2 };
         self.full.since(now) < bursts * BURST_US * SHARE
     }
 
@@ -52,5 +52,16 @@ mod tests {
             }
         }
         assert!((2_000..2_200).contains(&spent_ms), "{spent_ms} ms");
+    }
+
+    #[test]
+    fn a_search_is_new_only_at_its_first_hop() {
+        let ticket = Ticket { clock: 1, node: NodeId::new(1).unwrap(), place: 0 };
+        let spent = SearchBudget::FULL.after(Instant(0), Instant(BURST_US));
+        let mut searches = Searches::NONE;
+        for new in (0..300).map(|_| searches.begin(ticket)) {
+            assert!(!spent.admits(new, Instant(0)));
+            assert!((0..new.hops).all(|hops| spent.admits(Search { hops, ..new }, Instant(0))));
+        }
     }
 }

@@ -144,13 +144,10 @@ fn check_types(used: &[Oid]) {
                 Ok(Some(theirs))
                     if ours && theirs.split(' ').next() == numbers.split(' ').next() => {}
                 Ok(_) => refuse(&name, node),
-                Err(error) => report::error(
-                    PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
-                    format!(
-                        "could not ask node {node} for the values of type {name}: {}",
-                        error.for_user()
-                    ),
-                    "",
+                Err(error) => peer_sessions::refuse(
+                    node,
+                    &format!("for the values of type {name}"),
+                    &error,
                     "Try again when all nodes are online, or create the type anew.",
                 ),
             }

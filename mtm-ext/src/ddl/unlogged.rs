@@ -179,13 +179,10 @@ pub(super) fn gather(table: pg_sys::Oid) {
         }
         match take(node, table, &known, &mut seen, outdated) {
             Ok(state) => taken.extend(state.map(|state| (node, state))),
-            Err(error) => report::error(
-                PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
-                format!(
-                    "could not ask node {node} for its rows of unlogged table {name}: {}",
-                    error.for_user()
-                ),
-                "",
+            Err(error) => peer_sessions::refuse(
+                node,
+                &format!("for its rows of unlogged table {name}"),
+                &error,
                 "Try again when all nodes are online.",
             ),
         }

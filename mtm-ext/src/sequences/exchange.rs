@@ -85,8 +85,10 @@ fn farthest(relid: pg_sys::Oid, user: &Definition, new: &Definition) -> Option<i
             away = Some(node);
             continue;
         }
-        let theirs =
-            ask(node, &known).unwrap_or_else(|error| refuse(node, &known, &error.for_user()));
+        let theirs = ask(node, &known).unwrap_or_else(|error| {
+            let what = format!("how far sequence {} is", known.name);
+            peer_sessions::refuse(node, &what, &error, WHY_ASKED)
+        });
         let theirs = theirs.and_then(|at| user.used_up_to(at));
         used = used.into_iter().chain(theirs).reduce(|one, other| user.later(one, other));
     }
@@ -96,19 +98,21 @@ fn farthest(relid: pg_sys::Oid, user: &Definition, new: &Definition) -> Option<i
     let behind = blocks.map(|blocks| blocks.behind(used.unwrap_or(user.start)));
     let behind = behind.filter(|last| (new.min..new.max).contains(last));
     behind.or_else(|| {
-        refuse(away, &known, "it is away, and there are too few values to leave some out")
+        report::error(
+            PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
+            format!(
+                "could not ask node {away} how far sequence {} is: \
+                 it is away, and there are too few values to leave some out",
+                known.name
+            ),
+            "",
+            WHY_ASKED,
+        )
     })
 }
 
-fn refuse(node: NodeId, sequence: &Known, why: &str) -> ! {
-    report::error(
-        PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
-        format!("could not ask node {node} how far sequence {} is: {why}", sequence.name),
-        "",
-        "The nodes share the values of a sequence in another way when its step changes. \
-         Try again when all nodes are online.",
-    )
-}
+const WHY_ASKED: &str = "The nodes share the values of a sequence in another way when its step changes. \
+    Try again when all nodes are online.";
 
 /// How a session on another node reads a sequence: by its number. To a query the name could by then be that of
 /// a table or view, and what belongs to it would run in a superuser's session.

@@ -3,6 +3,7 @@
 
 use super::arena::{Arena, is_retryable};
 use super::checks;
+use super::failing::admin;
 use super::failover::all_online;
 use super::row_waits::while_waits;
 use crate::session::{Session, SqlError};
@@ -22,6 +23,7 @@ checks!("schema_waits":
     writers_go_on_without_row_locks,
     no_longer_than_lock_timeout,
     no_longer_than_statement_timeout,
+    nor_for_what_it_reads_there,
     until_it_is_cancelled,
     not_for_who_waits_for_it,
     not_in_a_circle_of_changes,
@@ -348,6 +350,25 @@ fn no_longer_than_lock_timeout(a: &Arena) -> Result<()> {
 
 fn no_longer_than_statement_timeout(a: &Arena) -> Result<()> {
     ends_after_a_second(a, "sw_statement_timeout", "statement_timeout", "57014")
+}
+
+/// Two sessions that ask no other node have locked the same object. One of them needs the other node's state of it.
+fn nor_for_what_it_reads_there(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE UNLOGGED TABLE sw_asked(id int PRIMARY KEY); CREATE SEQUENCE sw_asked_next")?;
+    for (lock, change) in [
+        ("LOCK sw_asked", "ALTER TABLE sw_asked SET LOGGED"),
+        ("ALTER SEQUENCE sw_asked_next CACHE 2", "ALTER SEQUENCE sw_asked_next INCREMENT 7"),
+    ] {
+        let (changer, holder) = (a.by_votes(1)?, admin(a, 2)?);
+        changer.run(&format!("BEGIN; {lock}; SET LOCAL lock_timeout = '100ms'"))?;
+        changer.run("SET LOCAL statement_timeout = '8s'")?;
+        holder.run(&format!("BEGIN; {lock}"))?;
+        let error = changer.refused(change)?;
+        ensure!(error.state == "55P03" && error.to_string().contains("ask node 2"), "{error}");
+        holder.run("ROLLBACK")?;
+        changer.run(&format!("ROLLBACK; {change}"))?;
+    }
+    Ok(())
 }
 
 fn until_it_is_cancelled(a: &Arena) -> Result<()> {

@@ -89,13 +89,15 @@ pub(super) fn follow_each(first: Vec<(usize, Search)>) {
                 chase_commit(search, gid);
             }
         }
+        let is_reached =
+            |all: &[_], other| all.iter().any(|&(at, by, _)| (at, by) == (other, search));
         for other in parallel {
-            if !reached.iter().any(|one| (one.0, one.1) == (other, search)) {
+            if !is_reached(&reached, other) {
                 reached.push((other, search, None));
             }
         }
         for blocker in blockers {
-            let is_back = reached.iter().any(|one| (one.0, one.1) == (blocker, search));
+            let is_back = is_reached(&reached, blocker);
             match all.iter().find(|one| one.at == blocker) {
                 Some(proxy) => meet(search, at, proxy, is_back, &all),
                 None if is_back => {}
@@ -149,13 +151,7 @@ fn promised_holders(waiter: ProcNo, blockers: &[ProcNo]) -> Vec<Gid> {
     if prepared.is_empty() && blockers.is_empty() {
         return Vec::new();
     }
-    let holds = |note: &shmem::Note| match note.open {
-        0 => note.changes.is_some_and(|(number, _)| prepared.contains(&number)),
-        _ => blockers.contains(&note.worker),
-    };
-    shmem::node(|state| {
-        state.notes.iter().filter(|(_, note)| holds(note)).map(|(gid, _)| *gid).collect()
-    })
+    shmem::node(|state| state.promised_with(blockers, &prepared))
 }
 
 /// Goes on at the members that have not voted for this transaction.

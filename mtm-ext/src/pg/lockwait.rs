@@ -228,8 +228,8 @@ pub fn is_outwaited() -> bool {
 pub struct Chain {
     /// Processes that it waits for, directly or through others that wait themselves; nearest first.
     pub procs: Vec<ProcNo>,
-    /// Pids of those, itself among them, that wait for prepared transactions.
-    pub behind_prepared: Vec<i32>,
+    /// Those, itself among them, that wait for prepared transactions.
+    pub behind_prepared: Vec<ProcNo>,
 }
 
 /// Slots of processes that the process in this slot waits for, directly or through others that
@@ -278,7 +278,7 @@ pub fn chain_without(procno: ProcNo, pids: impl IntoIterator<Item = i32>) -> Cha
     while let Some(pid) = queue.pop() {
         let blockers = direct_blockers(pid);
         if blockers.contains(&0) {
-            chain.behind_prepared.push(pid);
+            chain.behind_prepared.extend(slot_of(pid));
         }
         for blocker in blockers {
             if blocker > 0 && !seen.contains(&blocker) {

@@ -128,12 +128,12 @@ impl Circles {
 }
 
 /// Refuses an apply that waits for somebody who goes first. `prepared` has what processes wait for
-/// that is prepared, by pid.
+/// that is prepared.
 fn judge_apply(
     theirs: Gid,
     worker: proc::ProcNo,
     since: Instant,
-    prepared: &mut BTreeMap<i32, Vec<Gid>>,
+    prepared: &mut BTreeMap<proc::ProcNo, Vec<Gid>>,
 ) {
     let chain = proxies::chain(worker, &workers(has_lost));
     // Those sessions may wait for what this transaction has locked on their nodes. It is the one to go: a
@@ -148,9 +148,9 @@ fn judge_apply(
     if chain.procs.iter().any(|blocker| announced(*blocker).is_some()) {
         return; // a case for `look`
     }
-    let mut holders = kept_open(&chain.procs);
-    for pid in chain.behind_prepared {
-        holders.extend(prepared.entry(pid).or_insert_with(|| resolver::in_the_way_of(pid)).iter());
+    let mut holders = shmem::node(|state| state.promised_with(&chain.procs, &[]));
+    for at in chain.behind_prepared {
+        holders.extend(prepared.entry(at).or_insert_with(|| resolver::in_the_way_of(at)).iter());
     }
     let waited_us = proc::now().since(since);
     for holder in holders {
@@ -198,14 +198,6 @@ fn with_workers(is_wanted: fn(&mut shmem::NodeState, &Gid) -> bool) -> Vec<(Gid,
 
 const fn is_with_worker(note: &shmem::Note) -> bool {
     note.worker != proc::NO_PROC && note.open == 0 && !note.taken
-}
-
-/// Transactions that these processes keep open, as good as prepared.
-fn kept_open(procs: &[proc::ProcNo]) -> Vec<Gid> {
-    let kept = |(gid, note): (&Gid, &shmem::Note)| {
-        (note.open != 0 && procs.contains(&note.worker)).then_some(*gid)
-    };
-    shmem::node(|state| state.notes.iter().filter_map(kept).collect())
 }
 
 fn refuse_apply(theirs: &Gid, worker: proc::ProcNo, winner: Option<Gid>) {

@@ -52,12 +52,15 @@ fn serve() {
     }
 }
 
-/// Undecided transactions of the cluster that are prepared here and hold what the process with this
-/// pid waits for.
-pub fn in_the_way_of(pid: i32) -> Vec<Gid> {
-    let found: Vec<(Option<Gid>, u32)> = sqlrun::in_transaction(|| {
+/// Undecided transactions of the cluster that are prepared here and keep the process in this slot from its lock.
+pub fn in_the_way_of(waiter: proc::ProcNo) -> Vec<Gid> {
+    let holders = lock_queue::prepared_holders(waiter);
+    if holders.is_empty() {
+        return Vec::new();
+    }
+    let prepared: Vec<(Option<Gid>, u32)> = sqlrun::in_transaction(|| {
         Spi::connect(|client| {
-            let rows = client.select(IN_THE_WAY, None, &[pid.into()]);
+            let rows = client.select(PREPARED, None, &[]);
             rows.expect("a plain query")
                 .filter_map(|row| {
                     let gid = row.get::<String>(1).ok()?.and_then(|text| text.parse().ok());
@@ -69,22 +72,12 @@ pub fn in_the_way_of(pid: i32) -> Vec<Gid> {
     let named = |(gid, local): (Option<Gid>, u32)| {
         gid.or_else(|| shmem::node(|state| user_two_phase::undecided_as(state, local)))
     };
-    found.into_iter().filter_map(named).collect()
+    prepared.into_iter().filter(|(_, local)| holders.contains(local)).filter_map(named).collect()
 }
 
-/// Prepared transactions that hold what the process with this pid waits for.
-const IN_THE_WAY: &str = "SELECT DISTINCT CASE WHEN pg_catalog.starts_with(p.gid, 'MTM-') THEN p.gid END, \
-     pg_catalog.int8in(pg_catalog.xidout(p.transaction)) FROM pg_catalog.pg_locks w \
-     JOIN pg_catalog.pg_locks h ON h.granted AND h.pid IS NULL AND h.locktype = w.locktype \
-     AND ROW(h.database, h.relation, h.page, h.tuple, h.transactionid, h.classid, h.objid, \
-             h.objsubid) \
-     IS NOT DISTINCT FROM ROW(w.database, w.relation, w.page, w.tuple, w.transactionid, \
-             w.classid, w.objid, w.objsubid) \
-     JOIN pg_catalog.pg_locks x ON x.granted AND x.pid IS NULL \
-     AND x.locktype = 'transactionid' AND x.mode = 'ExclusiveLock' \
-     AND x.virtualtransaction = h.virtualtransaction \
-     JOIN pg_catalog.pg_prepared_xacts p ON p.transaction = x.transactionid \
-     WHERE NOT w.granted AND w.pid = $1";
+/// Their names, unless a user has given them, and their numbers.
+const PREPARED: &str = "SELECT CASE WHEN pg_catalog.starts_with(gid, 'MTM-') THEN gid END, \
+     pg_catalog.int8in(pg_catalog.xidout(transaction)) FROM pg_catalog.pg_prepared_xacts";
 
 /// What recovery replays is committed: whatever is undecided or local and stands in its way goes.
 /// `waiting` has who waits, since when.
@@ -105,8 +98,7 @@ fn make_way(waiting: &mut BTreeMap<proc::ProcNo, Instant>) {
 
 /// Whether it has waited for so long that it was worth a line in the log.
 fn make_way_for(replayer: proc::ProcNo, since: Instant, replayers: &[proc::ProcNo]) -> bool {
-    let pid = proc::pid_of(replayer);
-    for gid in in_the_way_of(pid) {
+    for gid in in_the_way_of(replayer) {
         for effect in machine::feed(Input::Drop(gid)) {
             if let Effect::DropPrepared(gid) = effect {
                 drop_prepared(&gid);

@@ -434,6 +434,16 @@ impl NodeState {
         Some((at, &mut self.backends[at as usize]))
     }
 
+    /// Transactions of other nodes that these processes keep open, as good as prepared; and those that are `prepared` under these
+    /// numbers.
+    pub fn promised_with(&self, procs: &[ProcNo], prepared: &[u32]) -> Vec<Gid> {
+        let is_one = |note: &Note| match note.open {
+            0 => note.changes.is_some_and(|(number, _)| prepared.contains(&number)),
+            _ => procs.contains(&note.worker),
+        };
+        self.notes.iter().filter(|(_, note)| is_one(note)).map(|(gid, _)| *gid).collect()
+    }
+
     /// Keeps why a member refuses the transaction of this process.
     pub fn refuse(&mut self, gid: &Gid, refusal: &RefusalCopy) {
         if let Some((procno, _)) = self.backend_of(gid) {

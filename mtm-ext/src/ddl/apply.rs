@@ -276,7 +276,10 @@ fn execute(s: &Statement) {
     unsafe { super::internal_triggers::resolve((*raw).stmt) };
     if crate::guc::guesses() {
         // SAFETY: a fresh tree of the parser.
-        unsafe { lock_holders::lock_written_by_name((*raw).stmt) };
+        unsafe {
+            lock_holders::lock_written_by_name((*raw).stmt);
+            lock_holders::lock_table_of_index((*raw).stmt);
+        }
     }
     // SAFETY: a fresh tree of the parser, within its context.
     let _timed = unsafe { Timed::begin((*raw).stmt) };

@@ -200,6 +200,7 @@ unsafe extern "C-unwind" fn before(
             if guesses() {
                 renamed = lock_holders::renamed::of((*pstmt).utilityStmt);
                 lock_holders::lock_written_by_name((*pstmt).utilityStmt);
+                lock_holders::lock_table_of_index((*pstmt).utilityStmt);
             }
             Running::default()
         });

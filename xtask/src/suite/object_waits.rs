@@ -2,17 +2,21 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::concurrently::{comes_true, during};
+use super::failing::admin;
 use super::on_the_side::owner;
 use super::row_waits::{table, while_waits};
 use super::value_waits::follows;
 use crate::cluster::Kind;
 use crate::wait::until;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 
 checks!("object_waits":
     refreshes_follow_each_other,
     changes_of_an_object_follow_each_other,
+    an_altered_index_is_waited_for,
+    an_index_is_altered_behind_its_table,
     nobody_is_refused_for_a_row_of_a_catalog,
     a_long_migration_keeps_its_names,
     other_objects_are_free,
@@ -61,6 +65,56 @@ fn changes_of_an_object_follow_each_other(a: &Arena) -> Result<()> {
     }
     follows(a, "CREATE VIEW ow_gone.v AS SELECT", "DROP SCHEMA ow_gone CASCADE")?;
     a.expect("SELECT enum_last(NULL::ow_kind), ow_f(0), to_regnamespace('ow_gone')", "b,1,~")
+}
+
+const INDEX_CHANGES: [&str; 4] = [
+    "ALTER INDEX ow_indexed_v RENAME TO ow_indexed_w; ALTER INDEX ow_indexed_w RENAME TO ow_indexed_v",
+    "ALTER INDEX ow_indexed_v SET (fillfactor = 50)",
+    "ALTER INDEX ow_indexed_v NO DEPENDS ON EXTENSION plpgsql",
+    "COMMENT ON INDEX ow_indexed_v IS 'noted'",
+];
+
+const INDEXED: &str = "DROP TABLE IF EXISTS ow_indexed; CREATE TABLE ow_indexed(v int);
+    CREATE INDEX ow_indexed_v ON ow_indexed(v)";
+
+fn an_altered_index_is_waited_for(a: &Arena) -> Result<()> {
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    for change in INDEX_CHANGES {
+        for sql in [
+            "TRUNCATE ow_indexed",
+            "ALTER TABLE ow_indexed ALTER v TYPE bigint",
+            "DROP TABLE ow_indexed",
+            "DROP INDEX CONCURRENTLY ow_indexed_v",
+        ] {
+            one.run(INDEXED)?;
+            one.run(&format!("BEGIN; {change}"))?;
+            let ended = while_waits(a, 2, &two, sql, || Ok(one.run("COMMIT").map(drop)?));
+            ended.and_then(|rows| Ok(rows?)).with_context(|| format!("{sql} behind {change}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Somebody has the table on one node, as VACUUM FULL does, and goes on to its indexes. The change waits for him on its own
+/// node, or where it is applied.
+fn an_index_is_altered_behind_its_table(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, INDEXED)?;
+    for node in [1, 2] {
+        let holder = admin(a, node)?;
+        for change in INDEX_CHANGES {
+            holder.run("SET lock_timeout = '500ms'; BEGIN; LOCK ow_indexed")?;
+            during(a, 1, change, || {
+                comes_true(a, node, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted")?;
+                let rebuilt = holder.run("REINDEX TABLE ow_indexed");
+                holder.run("ROLLBACK")?;
+                rebuilt.map(drop).with_context(|| format!("{change}, on node {node}"))
+            })??;
+        }
+    }
+    Ok(())
 }
 
 /// One server waits, too, and then says "tuple concurrently updated" or 23505.

@@ -6,6 +6,7 @@ use super::checks;
 use super::failing::admin;
 use super::failover::all_online;
 use super::row_waits::while_waits;
+use crate::cluster::Kind;
 use crate::session::{Session, SqlError};
 use crate::stop_flag::StopFlag;
 use crate::wait::until;
@@ -354,6 +355,9 @@ fn no_longer_than_statement_timeout(a: &Arena) -> Result<()> {
 
 /// Two sessions that ask no other node have locked the same object. One of them needs the other node's state of it.
 fn nor_for_what_it_reads_there(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
     a.run(1, "CREATE UNLOGGED TABLE sw_asked(id int PRIMARY KEY); CREATE SEQUENCE sw_asked_next")?;
     for (lock, change) in [
         ("LOCK sw_asked", "ALTER TABLE sw_asked SET LOGGED"),

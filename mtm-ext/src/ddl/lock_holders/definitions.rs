@@ -57,6 +57,22 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
     }
 }
 
+/// Asks for the index that a statement drops CONCURRENTLY, once it has the table: that lock lets those in who alter the index.
+///
+/// # Safety
+/// As [`lock`], of a statement CONCURRENTLY.
+pub(super) unsafe fn lock_dropped_index(stmt: *const pg_sys::Node) {
+    // SAFETY: read as what its tag says; indexes are named by lists of strings.
+    unsafe {
+        if tag(stmt) == NodeTag::T_DropStmt {
+            let names = elements((*stmt.cast::<pg_sys::DropStmt>()).objects).into_iter();
+            let indexes = names.filter_map(|one| unlocked(pg_sys::makeRangeVarFromNameList(one)));
+            let may = |one, owner| may_change(NodeTag::T_DropStmt, one, owner);
+            ask(&keys(indexes.collect(), b"", may), Policy::Wait);
+        }
+    }
+}
+
 /// Has proxies lock what a statement locks against those who make something that needs it. First, as the server does: whom
 /// they wait for may go on to change it. Returns whether there is any.
 ///
@@ -225,6 +241,9 @@ unsafe fn altered(stmt: *const pg_sys::Node) -> Option<Object> {
             }
             NodeTag::T_AlterTableStmt => {
                 unlocked((*stmt.cast::<pg_sys::AlterTableStmt>()).relation)
+            }
+            NodeTag::T_AlterObjectDependsStmt => {
+                unlocked((*stmt.cast::<pg_sys::AlterObjectDependsStmt>()).relation)
             }
             NodeTag::T_AlterFunctionStmt => {
                 let alter = &*stmt.cast::<pg_sys::AlterFunctionStmt>();

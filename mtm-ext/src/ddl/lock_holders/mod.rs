@@ -7,6 +7,7 @@
 mod definitions;
 mod dependents;
 mod described;
+mod indexes;
 mod links;
 mod locker;
 mod new_names;
@@ -27,6 +28,7 @@ mod views;
 
 pub(super) use dependents::with_columns_of;
 pub(super) use described::{lock_altered, lock_needed_names, lock_parts_of_name, was_replaced};
+pub(super) use indexes::lock_table_of_index;
 pub(super) use locker::statement_ended;
 pub(crate) use locker::{
     commits, locks_released, part_rolled_back, relies_on_proxies, renew_locks, renew_lost_locks,
@@ -132,6 +134,8 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
         unsafe {
             if new_names::follows_table(stmt) {
                 new_names::lock(stmt);
+            } else if is_concurrent {
+                definitions::lock_dropped_index(stmt);
             }
         }
         return;

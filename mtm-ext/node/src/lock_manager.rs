@@ -23,6 +23,7 @@ mod optimistic;
 mod preclaims;
 mod proxies;
 mod request;
+mod right_of_way;
 mod search_budget;
 mod sessions_wait;
 mod sleepers;
@@ -41,6 +42,7 @@ use held::{Held, Pool};
 use mtm_core::{Instant, MAX_NODES, NodeId, NodeSet};
 use optimistic::{RoundTrip, Stripes, closed_by};
 use proxies::Part;
+use right_of_way::{Priorities, Pursuit};
 
 /// What searches for deadlocks leave at somebody who waits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -198,6 +200,7 @@ pub struct Place {
     preclaims: Option<Preclaims>,
     tables: Part,
     loans: Loans,
+    pursuit: Pursuit,
 }
 
 impl Place {
@@ -211,6 +214,7 @@ impl Place {
         preclaims: None,
         tables: Part::NONE,
         loans: Loans::NONE,
+        pursuit: Pursuit::NONE,
     };
 }
 
@@ -259,6 +263,7 @@ pub struct Shared {
     /// The places whose transactions have wanted a row. No other one has a lock, a wish or a loan.
     active: PlaceSet,
     round_trip: RoundTrip,
+    priorities: Priorities,
 }
 
 impl Shared {
@@ -273,6 +278,7 @@ impl Shared {
         proxies: PlaceSet::EMPTY,
         active: PlaceSet::EMPTY,
         round_trip: RoundTrip::LONGEST,
+        priorities: Priorities::NONE,
     };
 
     /// From this place on nobody is `waiting`. The first ones are used first.

@@ -312,6 +312,8 @@ mod tests {
             (13, 0) => LockMessage::Ask(request),
             (13, _) if xid.0 % 5 == 0 => LockMessage::Gone(ticket),
             (13, _) if xid.0 % 5 == 1 => LockMessage::StepBack(ticket, request),
+            (13, _) if xid.0 % 10 == 2 => LockMessage::Overtaken(ticket, xid.0),
+            (13, _) if xid.0 % 10 == 7 => LockMessage::Served(ticket),
             (13, _) => LockMessage::Busy(ticket, has),
             (14, 0) => {
                 let mut except = crate::lock_manager::Rows::NONE;

@@ -1190,3 +1190,45 @@ fn nobody_waits_for_a_row_that_nobody_has() {
         world.run();
     }
 }
+
+/// The process in place 0 of the first node loses a row of table 7 at each of these milliseconds, and the second one hears
+/// what it says. Returns how often that is something.
+fn loses_rows(world: &mut World, times_ms: impl Iterator<Item = u64>) -> usize {
+    let alive = world.alive;
+    let says = |ms: &u64| {
+        let now = Instant(ms * 1_000);
+        let said = world.manager(0).lose_row(0, 7, alive, now);
+        let Some(LockMessage::Overtaken(ticket, table)) = said else { return false };
+        world.manager(1).overtaken(ticket, table, now);
+        true
+    };
+    times_ms.filter(says).count()
+}
+
+fn yields(world: &mut World, node: usize, table: u64, [came_ms, now_ms]: [u64; 2]) -> bool {
+    world.manager(node).yields(table, Instant(came_ms * 1_000), Instant(now_ms * 1_000))
+}
+
+#[test]
+fn newcomers_yield_until_the_overtaken_one_has_a_row() {
+    let mut world = World::new(1, 2, 1, false);
+    assert_eq!(loses_rows(&mut world, 1..3), 0, "that happens on one server, too");
+    assert_eq!(loses_rows(&mut world, 3..20), 1);
+    assert!(yields(&mut world, 0, 7, [20, 21]) && yields(&mut world, 1, 7, [20, 21]));
+    assert!(!yields(&mut world, 1, 8, [20, 21]), "another table");
+    assert!(!yields(&mut world, 1, 7, [2, 21]), "it has come before");
+    let Some(LockMessage::Served(ticket)) = world.manager(0).end_pursuit(0) else { panic!() };
+    world.manager(1).served(ticket);
+    assert!(!yields(&mut world, 0, 7, [20, 21]) && !yields(&mut world, 1, 7, [20, 21]));
+    assert_eq!(loses_rows(&mut world, 22..24), 0, "it counts anew");
+}
+
+#[test]
+fn no_priority_and_no_pause_lasts() {
+    let mut world = World::new(1, 2, 1, false);
+    assert_eq!(loses_rows(&mut world, 1..1_000), 40);
+    assert!(yields(&mut world, 1, 7, [950, 1_000]), "it was renewed");
+    assert!(!yields(&mut world, 1, 7, [900, 1_000]));
+    assert!(!yields(&mut world, 1, 7, [1_090, 1_100]), "its end was lost");
+    assert_eq!(loses_rows(&mut world, (1_200..9_000).step_by(150)), 0, "long transactions");
+}

@@ -11,6 +11,7 @@ mod lost_locks;
 pub mod prepare_transaction;
 pub mod readers;
 mod refusal_text;
+pub mod right_of_way;
 pub mod row_locks;
 mod subscriptions;
 

@@ -34,7 +34,7 @@ fn most() -> u32 {
 }
 
 /// The nodes that may have rows.
-fn peers() -> NodeSet {
+pub(super) fn peers() -> NodeSet {
     shmem::header().peers_set().difference(shmem::header().left_out_set())
 }
 
@@ -252,6 +252,7 @@ pub fn part_ended(rolled_back: bool) {
 /// The session's transaction has ended.
 pub fn ended() {
     super::advisory::ends();
+    super::right_of_way::end_pursuit();
     BEFORE.with_borrow_mut(Vec::clear);
     if LOCKS.replace(false) {
         answering(|locks, me, answer| locks.end(me, answer));
@@ -345,6 +346,10 @@ fn handle(from: NodeId, message: LockMessage) {
                 None => send(NodeSet::only(from), LockMessage::Gone(locker)),
             }
         }
+        LockMessage::Overtaken(ticket, table) => {
+            shmem::row_locks(|locks| locks.overtaken(ticket, table, proc::now()));
+        }
+        LockMessage::Served(ticket) => shmem::row_locks(|locks| locks.served(ticket)),
         LockMessage::Gone(locker) => {
             let left = proxies::all().into_iter().filter(|one| one.proxy.locker.ticket == locker);
             left.for_each(|one| proc::terminate_pid(one.pid));

@@ -18,6 +18,7 @@ mod moved_rows;
 mod new_rows;
 mod optimistic;
 mod preclaim;
+mod queue_head;
 mod read_ahead;
 mod row_names;
 mod row_order;
@@ -35,6 +36,7 @@ use core::cell::RefCell;
 use core::ffi::c_void;
 use mtm_node::lock_manager::{Purpose, Row, Strength};
 use pgrx::pg_sys::{self, CmdType, LockTupleMode, NodeTag, XLTW_Oper};
+use queue_head::Consumer;
 use read_ahead::ReadAhead;
 use row_names::hidden;
 use smallvec::SmallVec;
@@ -84,6 +86,7 @@ struct Watched {
     /// Until its first row: its query. A copy has none.
     query: Option<*mut pg_sys::QueryDesc>,
     ahead: Option<ReadAhead>,
+    consumer: Option<Consumer>,
 }
 
 thread_local! {
@@ -200,6 +203,7 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
                 enough_values: false,
                 query: None,
                 ahead: None,
+                consumer: None,
             });
         });
         (*plan).ExecProcNodeReal = Some(next_row);
@@ -313,7 +317,10 @@ unsafe fn offer(
 
 /// The server has locked the last row of this plan, and not skipped it.
 pub(super) fn keep_row(plan: *mut pg_sys::PlanState) {
-    with_watched(plan, |watched| watched.offered.clear());
+    with_watched(plan, |watched| {
+        watched.offered.clear();
+        watched.consumer.iter_mut().for_each(Consumer::is_served);
+    });
 }
 
 /// Whether a row is to be handed over: `false` if another node has it and it is to be skipped, or if it comes again
@@ -339,6 +346,11 @@ unsafe fn lock_rows(plan: *mut pg_sys::PlanState, slot: *mut pg_sys::TupleTableS
         let next = || Some(whole_errors::call(|| next(plan))).filter(|row| is_row(*row));
         let readers: preclaim::Readers<'_> = &|table, body| with_reader(plan, table, body);
         if let Some(query) = query
+            && let Some(consumer) = Consumer::begin((taker, &*query), slot, readers)
+        {
+            with_watched(plan, |watched| watched.consumer = Some(consumer));
+        }
+        if let Some(query) = query
             && let Some(ahead) = ReadAhead::claim((plan, taker, &*query), slot, next, readers)
         {
             with_watched(plan, |watched| watched.ahead = Some(ahead));
@@ -355,6 +367,7 @@ unsafe fn lock_rows(plan: *mut pg_sys::PlanState, slot: *mut pg_sys::TupleTableS
                 true
             }
             Taker::Locks(state) => {
+                with_watched(plan, |watched| watched.consumer.as_mut().map(Consumer::goes_on));
                 marked_rows::lock(state, slot, &|table, place, strength, policy| {
                     let (had, how) =
                         (offer(plan, table, place, strength), (strength, Purpose::Hold));

@@ -65,6 +65,12 @@ pub struct Callbacks {
     pub free_rows: fn(u32),
     /// It keeps these, and has not changed them.
     pub only_hold_rows: fn(u32),
+    /// Pauses while a statement has the right of way in this table.
+    pub give_way: fn(u64),
+    /// This session's statement goes on to another row of this table, since its last one has ceased to match.
+    pub lose_row: fn(u64),
+    /// It has got a row.
+    pub end_pursuit: fn(),
     /// Its statement is yet to come to these, and locks each once more then.
     pub preclaim_rows: fn(u32),
     /// It comes to no more of these.

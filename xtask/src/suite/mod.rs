@@ -112,6 +112,7 @@ mod peers;
 mod pending_checks;
 mod prepared_locks;
 mod promises;
+mod queue_heads;
 mod raw_client;
 mod recipes;
 mod referee;
@@ -278,6 +279,7 @@ const GROUPS: &[&[Check]] = &[
     needless_waits::CHECKS,
     local_waits::CHECKS,
     row_orders::CHECKS,
+    queue_heads::CHECKS,
     upsert_moments::CHECKS,
     exclusions::CHECKS,
     many_rows::CHECKS,

@@ -43,6 +43,10 @@ pub enum LockMessage {
     Gone(Ticket),
     /// One of those whom this locker waits for has this request for a table, and is not to wait for it.
     StepBack(Ticket, Request),
+    /// A statement wants the right of way in this table, for a moment or one more.
+    Overtaken(Ticket, u64),
+    /// It needs that no longer.
+    Served(Ticket),
 }
 
 impl Ticket {
@@ -189,6 +193,15 @@ impl LockMessage {
                 locker.encode(&mut w);
                 request.encode(&mut w);
             }
+            Self::Overtaken(ticket, table) => {
+                w.u8(b'r');
+                ticket.encode(&mut w);
+                w.u64(*table);
+            }
+            Self::Served(ticket) => {
+                w.u8(b'w');
+                ticket.encode(&mut w);
+            }
         }
     }
 
@@ -215,6 +228,8 @@ impl LockMessage {
             b'l' => Self::ChaseLocker(Search::decode(&mut r)?, Ticket::decode(&mut r)?),
             b'o' => Self::Gone(Ticket::decode(&mut r)?),
             b'y' => Self::StepBack(Ticket::decode(&mut r)?, Request::decode(&mut r)?),
+            b'r' => Self::Overtaken(Ticket::decode(&mut r)?, r.u64()?),
+            b'w' => Self::Served(Ticket::decode(&mut r)?),
             _ => return Err(unknown),
         };
         r.finish()?;

@@ -81,6 +81,20 @@ pub(super) unsafe fn coming(
     }
 }
 
+/// Whether a statement says neither NOWAIT nor SKIP LOCKED.
+///
+/// # Safety
+/// It is the planner's.
+pub(super) unsafe fn all_wait(statement: &pg_sys::PlannedStmt) -> bool {
+    // SAFETY: the caller's promise; the list holds what it is said to.
+    unsafe {
+        cells(statement.rowMarks).all(|cell| {
+            (*cell.ptr_value.cast::<pg_sys::PlanRowMark>()).waitPolicy
+                == LockWaitPolicy::LockWaitBlock
+        })
+    }
+}
+
 impl Marked {
     /// # Safety
     /// As [`lock`].

@@ -1,11 +1,10 @@
 //! Rows of a plan that are read before the server wants them, so that all can be asked for at once.
 
-use super::demand;
 use super::preclaim::{self, Coming, Readers};
 use super::row_order::{are_tied, goes_by_places, sorted_by};
 use super::taker::Taker;
+use super::{demand, marked_rows};
 use crate::pg::callbacks::callbacks;
-use crate::pg::parse::cells;
 use crate::pg::plan_tree;
 use crate::rows::lookups;
 use pgrx::pg_sys::{self, NodeTag, TupleTableSlot};
@@ -56,10 +55,7 @@ unsafe fn is_possible(
         ((*first).tts_ops == &raw const pg_sys::TTSOpsVirtual || sorted_by(plan).is_some())
             && !plan_tree::nodes(subplans.chain([plan.plan]))
                 .any(|node| has_effects(&*node) || computes(node, may_differ))
-            && cells(statement.rowMarks).all(|cell| {
-                let mark = &*cell.ptr_value.cast::<pg_sys::PlanRowMark>();
-                mark.waitPolicy == pg_sys::LockWaitPolicy::LockWaitBlock
-            })
+            && marked_rows::all_wait(statement)
     }
 }
 

@@ -1,0 +1,42 @@
+//! Lets a statement go first that is always second at the head of a queue (specs/adr/0319).
+
+use super::deadlocks::send;
+use super::row_locks::peers;
+use crate::pg::{proc, shmem};
+use core::cell::Cell;
+use mtm_node::lock_manager::LockMessage;
+
+/// How often a newcomer looks whether it may go on, in microseconds.
+const LOOK_US: u64 = 1_000;
+
+thread_local! {
+    /// Whether this session's statement has lost a row since it has got one.
+    static PURSUES: Cell<bool> = const { Cell::new(false) };
+}
+
+fn tell(message: Option<LockMessage>) {
+    message.into_iter().for_each(|message| send(shmem::other_members(), message));
+}
+
+/// This session's statement is about to ask for its transaction's first row, which is of this table.
+pub fn give_way(table: u64) {
+    let came = proc::now();
+    while shmem::row_locks(|locks| locks.yields(table, came, proc::now())) {
+        proc::wait(None, Some(LOOK_US));
+        proc::check_interrupts();
+    }
+}
+
+/// It goes on to another one, since its last one has ceased to match.
+pub fn lose_row(table: u64) {
+    let (me, others) = (proc::my_procno() as usize, peers());
+    PURSUES.set(true);
+    tell(shmem::row_locks(|locks| locks.lose_row(me, table, others, proc::now())));
+}
+
+/// It has got a row, or its transaction is over.
+pub fn end_pursuit() {
+    if PURSUES.replace(false) {
+        tell(shmem::row_locks(|locks| locks.end_pursuit(proc::my_procno() as usize)));
+    }
+}

@@ -1,0 +1,87 @@
+//! Consumers of a queue without SKIP LOCKED, on all nodes at once (specs/adr/0319). Each check passes on one server, too.
+
+use super::arena::{Arena, flat};
+use super::checks;
+use super::concurrently::{comes_true, writer};
+use super::row_waits::while_waits;
+use anyhow::{Result, ensure};
+
+checks!("queue_heads":
+    each_node_gets_its_share,
+    who_has_passed_many_rows_still_waits,
+);
+
+fn queue(a: &Arena, name: &str, jobs: usize) -> Result<()> {
+    let sql = format!(
+        "DROP TABLE IF EXISTS {name}; CREATE TABLE {name}(id int PRIMARY KEY, open bool DEFAULT true);
+         INSERT INTO {name} SELECT generate_series(1, {jobs}); CREATE INDEX ON {name}(id) WHERE open"
+    );
+    a.run(1, &sql).map(drop)
+}
+
+/// The first so many open jobs.
+fn head(name: &str, limit: usize) -> String {
+    format!("SELECT id FROM {name} WHERE open ORDER BY id LIMIT {limit} FOR UPDATE")
+}
+
+/// How many statements of two consumers on each node get jobs, until none is left.
+fn consume(a: &Arena, take: &str) -> Result<Vec<usize>> {
+    let nodes = [1, 1, 2, 2, 3, 3];
+    let sessions: Vec<_> = nodes.iter().map(|node| a.on(*node)).collect::<Result<_>>()?;
+    let work = |at: usize| -> Result<usize> {
+        sessions[at].run("SET enable_seqscan = off; SET enable_bitmapscan = off")?;
+        let mut taken = 0;
+        while !sessions[at].run(take)?.is_empty() {
+            taken += 1;
+        }
+        Ok(taken)
+    };
+    let taken: Vec<usize> = std::thread::scope(|scope| {
+        let running: Vec<_> = (0..nodes.len()).map(|at| scope.spawn(move || work(at))).collect();
+        running.into_iter().map(|one| one.join().expect("no panic")).collect::<Result<_>>()
+    })?;
+    Ok(taken.chunks(2).map(|of_node| of_node.iter().sum()).collect())
+}
+
+/// A third would be even. One that is always second gets the last job only.
+fn each_node_gets_its_share(a: &Arena) -> Result<()> {
+    const TURNS: usize = 1_200;
+    let (one, three) = (head("qh_jobs", 1), head("qh_jobs", 3));
+    for (limit, take) in [
+        (1, format!("UPDATE qh_jobs SET open = false WHERE id = ({one}) RETURNING id")),
+        (1, format!("DELETE FROM qh_jobs WHERE id = ({one}) RETURNING id")),
+        (
+            3,
+            format!("UPDATE qh_jobs SET open = false WHERE id = ANY (ARRAY({three})) RETURNING id"),
+        ),
+    ] {
+        queue(a, "qh_jobs", limit * TURNS)?;
+        let taken = consume(a, &take)?;
+        ensure!(taken.iter().sum::<usize>() == TURNS, "{taken:?} by {take}");
+        ensure!(taken.iter().all(|turns| *turns >= TURNS / 20), "{taken:?} by {take}");
+    }
+    Ok(())
+}
+
+/// Each row that has ceased to match costs it a request, since another node has too many rows to lend the table.
+fn who_has_passed_many_rows_still_waits(a: &Arena) -> Result<()> {
+    queue(a, "qh_late", 5_000)?;
+    let gate = writer(a, 1, "UPDATE qh_late SET open = false WHERE id = 1")?;
+    let _large = writer(a, 3, "SELECT FROM qh_late WHERE id > 3000 FOR UPDATE")?;
+    let holder = writer(a, 1, "SELECT FROM qh_late WHERE id = 2001 FOR UPDATE")?;
+    let late = a.on(2)?;
+    let has_passed = "SELECT xmax::text <> '0' FROM qh_late WHERE id = 2000";
+    let waits = format!(
+        "SELECT wait_event_type = 'Lock' OR state = 'idle' FROM pg_stat_activity WHERE pid = {}",
+        late.backend()?
+    );
+    let got = while_waits(a, 2, &late, &head("qh_late", 1), || {
+        a.run(1, "UPDATE qh_late SET open = false WHERE id BETWEEN 2 AND 2000")?;
+        gate.run("COMMIT")?;
+        comes_true(a, 2, has_passed)?;
+        comes_true(a, 2, &waits)?;
+        Ok(holder.run("UPDATE qh_late SET open = false WHERE id = 2001; COMMIT").map(drop)?)
+    })??;
+    ensure!(flat(&got) == "2002", "it has got {got:?}");
+    Ok(())
+}

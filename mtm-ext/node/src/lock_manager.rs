@@ -21,6 +21,7 @@ mod line;
 mod message;
 mod optimistic;
 mod preclaims;
+mod priorities;
 mod proxies;
 mod request;
 mod right_of_way;
@@ -41,8 +42,8 @@ use batches::Loans;
 use held::{Held, Pool};
 use mtm_core::{Instant, MAX_NODES, NodeId, NodeSet};
 use optimistic::{RoundTrip, Stripes, closed_by};
+use priorities::{Priorities, Pursuit};
 use proxies::Part;
-use right_of_way::{Priorities, Pursuit};
 
 /// What searches for deadlocks leave at somebody who waits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

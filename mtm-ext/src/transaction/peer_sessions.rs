@@ -11,6 +11,8 @@ use pgrx::PgSqlErrorCode;
 
 /// They wait for a lock no longer than this, nor than their user would.
 const PATIENCE_US: u64 = 10_000_000;
+/// But so long in any case: it takes a moment to pass their user's own proxy.
+const LEAST_US: u64 = 1_000_000;
 
 const LEAVE_LAST: [&str; 2] = [
     known_from_library!("FUNCTION pg_temp.mtm_leave_last() RETURNS void", "leave_last_wrapper"),
@@ -26,7 +28,8 @@ pub fn connect(node: NodeId) -> Result<Conn, ConnError> {
     let keywords = [("application_name", session::ADMIN), ("client_encoding", "UTF8")];
     let mut conn =
         node_sessions::connect(node, &shmem::conninfo(node), &keywords, guc::connect_timeout())?;
-    let patience_ms = timeouts::lock_us().map_or(PATIENCE_US, |us| us.min(PATIENCE_US)) / 1000;
+    let patience_ms =
+        timeouts::lock_us().map_or(PATIENCE_US, |us| us.clamp(LEAST_US, PATIENCE_US)) / 1000;
     let settings = format!(
         "SET search_path = pg_catalog, pg_temp; SET lock_timeout = {patience_ms}; \
          SET client_connection_check_interval = '500ms'"

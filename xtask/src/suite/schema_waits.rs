@@ -25,6 +25,7 @@ checks!("schema_waits":
     no_longer_than_lock_timeout,
     no_longer_than_statement_timeout,
     nor_for_what_it_reads_there,
+    its_own_proxy_is_no_timeout,
     until_it_is_cancelled,
     not_for_who_waits_for_it,
     not_in_a_circle_of_changes,
@@ -371,6 +372,22 @@ fn nor_for_what_it_reads_there(a: &Arena) -> Result<()> {
         ensure!(error.state == "55P03" && error.to_string().contains("ask node 2"), "{error}");
         holder.run("ROLLBACK")?;
         changer.run(&format!("ROLLBACK; {change}"))?;
+    }
+    Ok(())
+}
+
+/// So short a time may be too little for other waits.
+fn its_own_proxy_is_no_timeout(a: &Arena) -> Result<()> {
+    let changer = a.on(1)?;
+    changer.run("CREATE SEQUENCE sw_own_next")?;
+    changer.run("SET lock_timeout = '2ms'")?;
+    for step in 2..12 {
+        if let Err(error) = changer.run(&format!("ALTER SEQUENCE sw_own_next INCREMENT {step}")) {
+            ensure!(
+                error.state == "55P03" && !error.to_string().contains("could not ask"),
+                "{error}"
+            );
+        }
     }
     Ok(())
 }

@@ -167,6 +167,10 @@ unsafe extern "C-unwind" fn before(
     if origin && !derived {
         // SAFETY: the server's argument.
         attempt(|| unsafe {
+            if guesses() {
+                // Before the index's definition: who has the table may go on to that.
+                lock_holders::lock_table_of_index((*pstmt).utilityStmt);
+            }
             lock_holders::await_changes_elsewhere((*pstmt).utilityStmt);
             Running::default()
         });
@@ -200,7 +204,6 @@ unsafe extern "C-unwind" fn before(
             if guesses() {
                 renamed = lock_holders::renamed::of((*pstmt).utilityStmt);
                 lock_holders::lock_written_by_name((*pstmt).utilityStmt);
-                lock_holders::lock_table_of_index((*pstmt).utilityStmt);
             }
             Running::default()
         });

@@ -17,6 +17,7 @@ checks!("object_waits":
     changes_of_an_object_follow_each_other,
     an_altered_index_is_waited_for,
     an_index_is_altered_behind_its_table,
+    who_has_the_table_alters_the_index_first,
     nobody_is_refused_for_a_row_of_a_catalog,
     a_long_migration_keeps_its_names,
     other_objects_are_free,
@@ -91,6 +92,17 @@ fn an_altered_index_is_waited_for(a: &Arena) -> Result<()> {
             let ended = while_waits(a, 2, &two, sql, || Ok(one.run("COMMIT").map(drop)?));
             ended.and_then(|rows| Ok(rows?)).with_context(|| format!("{sql} behind {change}"))?;
         }
+    }
+    Ok(())
+}
+
+fn who_has_the_table_alters_the_index_first(a: &Arena) -> Result<()> {
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    one.run(INDEXED)?;
+    for change in INDEX_CHANGES {
+        one.run("BEGIN; TRUNCATE ow_indexed")?;
+        let goes_on = || Ok(one.run(&format!("{change}; COMMIT")).map(drop)?);
+        while_waits(a, 2, &two, change, goes_on).context(change)??;
     }
     Ok(())
 }

@@ -252,7 +252,7 @@ pub fn part_ended(rolled_back: bool) {
 /// The session's transaction has ended.
 pub fn ended() {
     super::advisory::ends();
-    super::right_of_way::end_pursuit();
+    super::right_of_way::transaction_ended();
     BEFORE.with_borrow_mut(Vec::clear);
     if LOCKS.replace(false) {
         answering(|locks, me, answer| locks.end(me, answer));

@@ -346,7 +346,7 @@ unsafe fn lock_rows(plan: *mut pg_sys::PlanState, slot: *mut pg_sys::TupleTableS
         let next = || Some(whole_errors::call(|| next(plan))).filter(|row| is_row(*row));
         let readers: preclaim::Readers<'_> = &|table, body| with_reader(plan, table, body);
         if let Some(query) = query
-            && let Some(consumer) = Consumer::begin((taker, &*query), slot, readers)
+            && let Some(consumer) = Consumer::begin((taker, &*query), slot)
         {
             with_watched(plan, |watched| watched.consumer = Some(consumer));
         }

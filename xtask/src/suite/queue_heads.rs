@@ -8,6 +8,8 @@ use anyhow::{Result, ensure};
 
 checks!("queue_heads":
     each_node_gets_its_share,
+    also_with_partitions,
+    also_with_other_locks,
     who_has_passed_many_rows_still_waits,
 );
 
@@ -24,8 +26,12 @@ fn head(name: &str, limit: usize) -> String {
     format!("SELECT id FROM {name} WHERE open ORDER BY id LIMIT {limit} FOR UPDATE")
 }
 
-/// How many statements of two consumers on each node get jobs, until none is left.
-fn consume(a: &Arena, take: &str) -> Result<Vec<usize>> {
+/// So many statements get jobs until none is left.
+const TURNS: usize = 1_200;
+
+/// Two consumers on each node empty the queue. A third for each node would be even; one that is always second gets the
+/// last job only.
+fn consume(a: &Arena, take: &str) -> Result<()> {
     let nodes = [1, 1, 2, 2, 3, 3];
     let sessions: Vec<_> = nodes.iter().map(|node| a.on(*node)).collect::<Result<_>>()?;
     let work = |at: usize| -> Result<usize> {
@@ -40,12 +46,12 @@ fn consume(a: &Arena, take: &str) -> Result<Vec<usize>> {
         let running: Vec<_> = (0..nodes.len()).map(|at| scope.spawn(move || work(at))).collect();
         running.into_iter().map(|one| one.join().expect("no panic")).collect::<Result<_>>()
     })?;
-    Ok(taken.chunks(2).map(|of_node| of_node.iter().sum()).collect())
+    let is_shared = taken.chunks(2).all(|of_node| of_node.iter().sum::<usize>() >= TURNS / 20);
+    ensure!(is_shared && taken.iter().sum::<usize>() == TURNS, "{taken:?} by {take}");
+    Ok(())
 }
 
-/// A third would be even. One that is always second gets the last job only.
 fn each_node_gets_its_share(a: &Arena) -> Result<()> {
-    const TURNS: usize = 1_200;
     let (one, three) = (head("qh_jobs", 1), head("qh_jobs", 3));
     for (limit, take) in [
         (1, format!("UPDATE qh_jobs SET open = false WHERE id = ({one}) RETURNING id")),
@@ -56,11 +62,39 @@ fn each_node_gets_its_share(a: &Arena) -> Result<()> {
         ),
     ] {
         queue(a, "qh_jobs", limit * TURNS)?;
-        let taken = consume(a, &take)?;
-        ensure!(taken.iter().sum::<usize>() == TURNS, "{taken:?} by {take}");
-        ensure!(taken.iter().all(|turns| *turns >= TURNS / 20), "{taken:?} by {take}");
+        consume(a, &take)?;
     }
     Ok(())
+}
+
+/// The function keeps its plans: to make them each time would give the others time to catch up.
+fn also_with_partitions(a: &Arena) -> Result<()> {
+    let part = |at: usize| {
+        format!(
+            "CREATE TABLE qh_part_{at} PARTITION OF qh_parted FOR VALUES WITH (MODULUS 32, REMAINDER {at});"
+        )
+    };
+    let (parts, one): (String, _) = ((0..32).map(part).collect(), head("qh_parted", 1));
+    a.run(
+        1,
+        &format!(
+            "CREATE TABLE qh_parted(id int PRIMARY KEY, open bool DEFAULT true) PARTITION BY HASH (id); {parts}
+             INSERT INTO qh_parted SELECT generate_series(1, {TURNS});
+             CREATE FUNCTION qh_take() RETURNS SETOF int LANGUAGE plpgsql AS $$ DECLARE job int; BEGIN
+               {one} INTO job; RETURN QUERY DELETE FROM qh_parted WHERE id = job RETURNING id; END $$"
+        ),
+    )?;
+    consume(a, "SELECT qh_take()")
+}
+
+fn also_with_other_locks(a: &Arena) -> Result<()> {
+    queue(a, "qh_noted", TURNS)?;
+    a.run(1, "CREATE TABLE qh_workers(id int PRIMARY KEY); INSERT INTO qh_workers VALUES (1)")?;
+    let take = format!(
+        "UPDATE qh_noted SET open = false WHERE id = ({}) RETURNING id",
+        head("qh_noted", 1)
+    );
+    consume(a, &format!("DO 'BEGIN PERFORM FROM qh_workers FOR KEY SHARE; END'; {take}"))
 }
 
 /// Each row that has ceased to match costs it a request, since another node has too many rows to lend the table.

@@ -47,7 +47,7 @@ impl LockManager<'_> {
         self.shared.priorities.remove(ticket);
     }
 
-    /// Whether a statement that `came` then for its first row of this table, and has no other, still pauses.
+    /// Whether a statement that `came` then for its first row of this table still pauses.
     pub fn yields(&self, table: u64, came: Instant, now: Instant) -> bool {
         self.shared.priorities.hold_back(table, came, now)
     }

@@ -81,6 +81,21 @@ pub(super) unsafe fn coming(
     }
 }
 
+/// The mark of the first replicated table that is locked for a row of the plan, and how.
+///
+/// # Safety
+/// As [`lock`].
+pub(super) unsafe fn first(
+    state: *mut pg_sys::LockRowsState,
+    slot: *mut pg_sys::TupleTableSlot,
+) -> Option<(*mut pg_sys::ExecRowMark, Strength)> {
+    // SAFETY: the caller's promise.
+    let row = unsafe {
+        Marked::all(state, slot).find(|row| shared_rows::is_shared((*row.mark).relation))
+    };
+    row.map(|row| (row.mark, row.strength))
+}
+
 /// Whether a statement says neither NOWAIT nor SKIP LOCKED.
 ///
 /// # Safety

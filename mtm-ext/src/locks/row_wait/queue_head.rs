@@ -1,9 +1,10 @@
 //! Statements that wait for the first rows that match, as the consumers of a queue without SKIP LOCKED do (specs/adr/0319).
 
-use super::preclaim::Readers;
+use super::hashes::hash_name;
 use super::taker::Taker;
 use super::{demand, marked_rows};
 use crate::pg::callbacks::callbacks;
+use crate::pg::catalog;
 use crate::rows::lookups;
 use mtm_node::lock_manager::Strength;
 use pgrx::pg_sys;
@@ -11,7 +12,7 @@ use pgrx::pg_sys;
 /// One of them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Consumer {
-    /// The name of its queue's table.
+    /// The name of its queue's table; not of a partition, which the head may leave.
     table: u64,
     /// It has come to a row, and the server has not given it that.
     pursues: bool,
@@ -25,24 +26,25 @@ impl Consumer {
     pub(super) unsafe fn begin(
         (taker, query): (Taker, &pg_sys::QueryDesc),
         first: *mut pg_sys::TupleTableSlot,
-        readers: Readers<'_>,
     ) -> Option<Self> {
         let Taker::Locks(state) = taker else { return None };
-        // SAFETY: the caller's promise.
-        let row = unsafe {
-            let is_one = marked_rows::all_wait(&*query.plannedstmt)
+        // SAFETY: the caller's promise. A mark has the place, from 1, of the table that the query names for it.
+        let queue = unsafe {
+            let statement = &*query.plannedstmt;
+            let is_one = marked_rows::all_wait(statement)
                 && demand::of(state.cast(), query) != Some(demand::ALL);
-            is_one.then(|| taker.coming(first))?.into_iter().next().filter(|row| {
-                row.strength >= Strength::NoKeyUpdate
-                    && !(taker.is_top_of(query) && lookups::reads_one_row(query, row.table))
-            })?
+            let (mark, strength) = is_one.then(|| marked_rows::first(state, first))??;
+            if strength < Strength::NoKeyUpdate
+                || taker.is_top_of(query) && lookups::reads_one_row(query, (*mark).relation)
+            {
+                return None;
+            }
+            let named = pg_sys::list_nth(statement.rtable, (*mark).prti.cast_signed() - 1);
+            (*named.cast::<pg_sys::RangeTblEntry>()).relid
         };
-        let mut table = 0;
-        readers(row.table, &mut |reader| table = reader.table.name);
-        // Who has rows may be waited for by the one that would go first.
-        if (callbacks().rows_locked)() == 0 {
-            (callbacks().give_way)(table);
-        }
+        let (schema, name) = catalog::names(queue);
+        let table = hash_name(&schema, &name);
+        (callbacks().give_way)(table);
         Some(Self { table, pursues: false })
     }
 

@@ -4,7 +4,9 @@ use super::arena::{Arena, flat};
 use super::checks;
 use super::concurrently::{comes_true, writer};
 use super::row_waits::while_waits;
+use crate::session::Session;
 use anyhow::{Result, ensure};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 checks!("queue_heads":
     each_node_gets_its_share,
@@ -29,25 +31,29 @@ fn head(name: &str, limit: usize) -> String {
 /// So many statements get jobs until none is left.
 const TURNS: usize = 1_200;
 
-/// Two consumers on each node empty the queue. A third for each node would be even; one that is always second gets the
-/// last job only.
+/// Two consumers on each node empty the queue. If they take turns, a statement ends after five of the others'.
 fn consume(a: &Arena, take: &str) -> Result<()> {
-    let nodes = [1, 1, 2, 2, 3, 3];
-    let sessions: Vec<_> = nodes.iter().map(|node| a.on(*node)).collect::<Result<_>>()?;
-    let work = |at: usize| -> Result<usize> {
-        sessions[at].run("SET enable_seqscan = off; SET enable_bitmapscan = off")?;
-        let mut taken = 0;
-        while !sessions[at].run(take)?.is_empty() {
-            taken += 1;
+    let sessions: Vec<_> =
+        [1, 1, 2, 2, 3, 3].iter().map(|node| a.on(*node)).collect::<Result<_>>()?;
+    let turns = AtomicUsize::new(0);
+    let work = |session: &Session| -> Result<usize> {
+        session.run("SET enable_seqscan = off; SET enable_bitmapscan = off")?;
+        let mut longest = 0;
+        loop {
+            let before = turns.load(Ordering::Relaxed);
+            let got = usize::from(!session.run(take)?.is_empty());
+            longest = longest.max(turns.fetch_add(got, Ordering::Relaxed) - before);
+            if got == 0 {
+                return Ok(longest);
+            }
         }
-        Ok(taken)
     };
-    let taken: Vec<usize> = std::thread::scope(|scope| {
-        let running: Vec<_> = (0..nodes.len()).map(|at| scope.spawn(move || work(at))).collect();
+    let waits: Vec<usize> = std::thread::scope(|scope| {
+        let running: Vec<_> = sessions.iter().map(|one| scope.spawn(|| work(one))).collect();
         running.into_iter().map(|one| one.join().expect("no panic")).collect::<Result<_>>()
     })?;
-    let is_shared = taken.chunks(2).all(|of_node| of_node.iter().sum::<usize>() >= TURNS / 20);
-    ensure!(is_shared && taken.iter().sum::<usize>() == TURNS, "{taken:?} by {take}");
+    ensure!(turns.into_inner() == TURNS, "jobs are left after {take}");
+    ensure!(waits.iter().all(|wait| *wait < TURNS / 6), "overtaken {waits:?} times in {take}");
     Ok(())
 }
 

@@ -29,6 +29,8 @@ pub(super) struct Running {
     pub(super) effects: Effects,
     /// The object that was locked for getting another name.
     pub(super) renamed: Option<(pg_sys::Oid, pg_sys::Oid)>,
+    /// The table that is locked while it alters one of its indexes.
+    pub(super) indexed: Option<pg_sys::Oid>,
     /// Columns to which it gives a default.
     pub(super) defaults: Vec<Vec<u8>>,
     /// Whether it adds one whose default is more than a literal.

@@ -164,16 +164,19 @@ unsafe extern "C-unwind" fn before(
     let imported = unsafe { import_foreign_schema::is_imported((*pstmt).utilityStmt, context) };
     let part = context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND;
     let derived = in_script || part && !imported;
+    let mut indexed = None;
     if origin && !derived {
         // SAFETY: the server's argument.
-        attempt(|| unsafe {
+        let looked = attempt(|| unsafe {
             if guesses() {
                 // Before the index's definition: who has the table may go on to that.
-                lock_holders::lock_table_of_index((*pstmt).utilityStmt);
+                indexed = lock_holders::enter_table_of_index((*pstmt).utilityStmt);
             }
             lock_holders::await_changes_elsewhere((*pstmt).utilityStmt);
             Running::default()
         });
+        // A look that is refused keeps no lock.
+        indexed.take_if(|_| looked.refused.is_some());
     }
     // SAFETY: the server's argument.
     unsafe { lock_holders::lock_shared((*pstmt).utilityStmt) };
@@ -244,7 +247,7 @@ unsafe extern "C-unwind" fn before(
         true => attempt_with(may_be_idle, look),
         false => look(),
     };
-    running.may_be_idle = may_be_idle;
+    (running.may_be_idle, running.indexed) = (may_be_idle, indexed);
     (running.is_part, running.is_of_origin, running.renamed) = (part && !imported, origin, renamed);
     running.refused = running.refused.or(unsound);
     // SAFETY: the server's argument.
@@ -587,6 +590,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
         xact::keeping_locks(|| super::adjustments::make(&touched, true));
     }
     changed_objects::cut(changed);
+    running.indexed.into_iter().for_each(lock_holders::leave_table_of_index);
 }
 
 /// Before a statement that changes which values of a sequence belong to which node.

@@ -18,6 +18,7 @@ checks!("object_waits":
     an_altered_index_is_waited_for,
     an_index_is_altered_behind_its_table,
     who_has_the_table_alters_the_index_first,
+    an_altered_index_leaves_its_table_unlocked,
     nobody_is_refused_for_a_row_of_a_catalog,
     a_long_migration_keeps_its_names,
     other_objects_are_free,
@@ -92,6 +93,17 @@ fn an_altered_index_is_waited_for(a: &Arena) -> Result<()> {
             let ended = while_waits(a, 2, &two, sql, || Ok(one.run("COMMIT").map(drop)?));
             ended.and_then(|rows| Ok(rows?)).with_context(|| format!("{sql} behind {change}"))?;
         }
+    }
+    Ok(())
+}
+
+fn an_altered_index_leaves_its_table_unlocked(a: &Arena) -> Result<()> {
+    let one = a.on(1)?;
+    one.run(INDEXED)?;
+    for change in INDEX_CHANGES {
+        one.run(&format!("BEGIN; {change}"))?;
+        a.run(1, "BEGIN; LOCK ow_indexed NOWAIT; COMMIT").context(change)?;
+        one.run("COMMIT")?;
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ mod views;
 
 pub(super) use dependents::with_columns_of;
 pub(super) use described::{lock_altered, lock_needed_names, lock_parts_of_name, was_replaced};
-pub(super) use indexes::lock_table_of_index;
+pub(super) use indexes::{enter_table_of_index, leave_table_of_index, lock_table_of_index};
 pub(super) use locker::statement_ended;
 pub(crate) use locker::{
     commits, locks_released, part_rolled_back, relies_on_proxies, renew_locks, renew_lost_locks,

@@ -1,16 +1,19 @@
-//! Consumers of a queue without SKIP LOCKED, on all nodes at once (specs/adr/0319). Each check passes on one server, too.
+//! Consumers of a queue without SKIP LOCKED, on all nodes at once (specs/adr/0319).
 
 use super::arena::{Arena, flat};
 use super::checks;
 use super::concurrently::{comes_true, writer};
 use super::row_waits::while_waits;
+use crate::cluster::Kind;
 use crate::session::Session;
+use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 checks!("queue_heads":
     each_node_gets_its_share,
-    also_with_partitions,
+    newcomers_pause_in_other_partitions,
     also_with_other_locks,
     who_has_passed_many_rows_still_waits,
 );
@@ -73,24 +76,42 @@ fn each_node_gets_its_share(a: &Arena) -> Result<()> {
     Ok(())
 }
 
-/// The function keeps its plans: to make them each time would give the others time to catch up.
-fn also_with_partitions(a: &Arena) -> Result<()> {
-    let part = |at: usize| {
-        format!(
-            "CREATE TABLE qh_part_{at} PARTITION OF qh_parted FOR VALUES WITH (MODULUS 32, REMAINDER {at});"
-        )
-    };
-    let (parts, one): (String, _) = ((0..32).map(part).collect(), head("qh_parted", 1));
+/// One consumer goes slowly through a partition whose jobs are done, while the head is in the next one.
+fn newcomers_pause_in_other_partitions(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
     a.run(
         1,
-        &format!(
-            "CREATE TABLE qh_parted(id int PRIMARY KEY, open bool DEFAULT true) PARTITION BY HASH (id); {parts}
-             INSERT INTO qh_parted SELECT generate_series(1, {TURNS});
-             CREATE FUNCTION qh_take() RETURNS SETOF int LANGUAGE plpgsql AS $$ DECLARE job int; BEGIN
-               {one} INTO job; RETURN QUERY DELETE FROM qh_parted WHERE id = job RETURNING id; END $$"
-        ),
+        "CREATE TABLE qh_parted(id int PRIMARY KEY, open bool DEFAULT true) PARTITION BY RANGE (id);
+         CREATE TABLE qh_old PARTITION OF qh_parted FOR VALUES FROM (0) TO (20000);
+         CREATE TABLE qh_new PARTITION OF qh_parted FOR VALUES FROM (20000) TO (MAXVALUE);
+         INSERT INTO qh_parted SELECT generate_series(0, 20000)",
     )?;
-    consume(a, "SELECT qh_take()")
+    let gate = writer(a, 1, "UPDATE qh_old SET open = false")?;
+    let (newcomer, late) = (a.on(1)?, a.on(2)?);
+    late.run("SET enable_sort = off")?;
+    let take = head("qh_parted", 1);
+    let slowly = take.replace("WHERE", "WHERE pg_sleep(0.001)::text = '' AND");
+    let canceller = late.canceller();
+    let ended = while_waits(a, 2, &late, &slowly, || {
+        gate.run("COMMIT")?;
+        // A busy machine may hold up one statement, but hardly five in a row.
+        let paused = until("newcomers pause", Duration::from_secs(10), || {
+            for _ in 0..5 {
+                let begun = Instant::now();
+                newcomer.run(&take)?;
+                if begun.elapsed() < Duration::from_millis(90) {
+                    return Ok(None);
+                }
+            }
+            Ok(Some(()))
+        });
+        canceller.cancel()?;
+        paused
+    })?;
+    ensure!(ended.is_err_and(|error| error.state == "57014"), "it has come to the head");
+    Ok(())
 }
 
 fn also_with_other_locks(a: &Arena) -> Result<()> {

@@ -40,11 +40,7 @@ fn an_open_change_is_waited_for(a: &Arena) -> Result<()> {
     ] {
         let held = writer(a, 2, &format!("ALTER TABLE cr_open ADD {column} int"))?;
         during(a, 1, statement, || {
-            comes_true(
-                a,
-                1,
-                "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event_type = 'Lock'",
-            )?;
+            comes_true(a, 1, &waits_for("tuple"))?;
             Ok(held.run("COMMIT").map(drop)?)
         })??;
     }

@@ -319,7 +319,7 @@ unsafe fn offer(
 pub(super) fn keep_row(plan: *mut pg_sys::PlanState) {
     with_watched(plan, |watched| {
         watched.offered.clear();
-        watched.consumer.iter_mut().for_each(Consumer::is_served);
+        watched.consumer.iter_mut().for_each(Consumer::gets_row);
     });
 }
 

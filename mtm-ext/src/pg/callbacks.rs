@@ -65,12 +65,6 @@ pub struct Callbacks {
     pub free_rows: fn(u32),
     /// It keeps these, and has not changed them.
     pub only_hold_rows: fn(u32),
-    /// Pauses while a statement has the right of way in this table.
-    pub give_way: fn(u64),
-    /// This session's statement goes on to another row of this table, since its last one has ceased to match.
-    pub lose_row: fn(u64),
-    /// It has got a row.
-    pub end_pursuit: fn(),
     /// Its statement is yet to come to these, and locks each once more then.
     pub preclaim_rows: fn(u32),
     /// It comes to no more of these.
@@ -78,6 +72,12 @@ pub struct Callbacks {
     /// It does not use these during a wait, in which other nodes may get them after so many microseconds. Whether it still
     /// has them.
     pub sleep_for_row: fn(u32, u64, &mut dyn FnMut()) -> bool,
+    /// Pauses while a statement has the right of way in this table.
+    pub give_way: fn(u64),
+    /// This session's statement goes on to another row of this table, since its last one has ceased to match.
+    pub lose_row: fn(u64),
+    /// It has got a row.
+    pub end_pursuit: fn(),
     /// A part of the transaction begins that can be rolled back.
     pub part_begins: fn(),
     /// It has ended; whether it was rolled back.

@@ -56,7 +56,7 @@ impl Consumer {
     }
 
     /// The server has given it that.
-    pub(super) fn is_served(&mut self) {
+    pub(super) fn gets_row(&mut self) {
         self.pursues = false;
         (callbacks().end_pursuit)();
     }

@@ -46,6 +46,8 @@ thread_local! {
     static TABLES: Cell<u64> = const { Cell::new(snapshot::ALL) };
     /// Why the attempt before has failed: that is the reason, if there cannot be another one.
     static LAST_CAUSE: Cell<Option<Cause>> = const { Cell::new(None) };
+    /// The committed transaction whose decision leaves when this server's caches know of it.
+    static UNTOLD: Cell<Option<Gid>> = const { Cell::new(None) };
     /// The committed transaction whose peers are still to be waited for.
     static AWAITED: Cell<Option<Gid>> = const { Cell::new(None) };
 }
@@ -153,8 +155,11 @@ pub fn committed() {
         }
         if TOLD.take() {
             seen(gid, wal::last_commit());
-        } else {
+        } else if ROWS.get() {
             machine::feed(Input::CommitDurable(gid));
+        } else {
+            // The server has not invalidated its caches yet. What others do next would be applied to the old catalog here.
+            UNTOLD.set(Some(gid));
         }
         gid
     };
@@ -226,6 +231,9 @@ pub fn ended() {
 
 /// After the transaction's locks are released: waits for the members' commits if so set.
 pub fn locks_released() {
+    if let Some(gid) = UNTOLD.take() {
+        machine::feed(Input::CommitDurable(gid));
+    }
     if super::prepare_transaction::is_durable().is_some() {
         return;
     }

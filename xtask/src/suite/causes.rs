@@ -5,6 +5,7 @@ use super::checks;
 use super::failing::admin;
 use super::row_waits::while_waits;
 use crate::process::sleep_number;
+use crate::server::compile_module;
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
@@ -24,6 +25,7 @@ checks!("causes":
     other_commits_wake_no_reader,
     a_new_table_takes_rows_where_it_is_seen,
     no_effect_without_its_schema_change,
+    the_origin_shows_a_schema_change_first,
     a_large_object_is_dropped_everywhere,
     a_remote_function_finds_the_rows,
     a_parent_that_only_a_query_finds,
@@ -286,6 +288,28 @@ fn no_effect_without_its_schema_change(a: &Arena) -> Result<()> {
             Ok(())
         })?;
     }
+    Ok(())
+}
+
+/// Also to those who have the catalog's row in their caches, as the worker that applies the next change.
+fn the_origin_shows_a_schema_change_first(a: &Arena) -> Result<()> {
+    let source = a.cluster.dir.join("slow_commit.c");
+    std::fs::write(&source, include_str!("slow_commit.c"))?;
+    let load = format!("LOAD '{}'", compile_module(&source)?.display());
+    a.run(1, "CREATE TABLE ca_cached(id int PRIMARY KEY)")?;
+    let may = "SELECT has_table_privilege('public', 'ca_cached', 'SELECT')";
+    let (writer, cached) = (a.on(2)?, a.on(2)?);
+    ensure!(cached.one(may)? == "f", "everybody may read a new table");
+    writer.run(&load)?;
+    let (granted, shown) = Arena::both(
+        || writer.run("GRANT SELECT ON ca_cached TO PUBLIC"),
+        || {
+            answer(a, 1, &format!("SELECT 1 WHERE ({may})"))?;
+            anyhow::Ok(cached.one(may)?)
+        },
+    );
+    granted?;
+    ensure!(shown? == "t", "node 1 shows a change that its origin does not");
     Ok(())
 }
 

@@ -1197,7 +1197,7 @@ fn loses_rows(world: &mut World, times_ms: impl Iterator<Item = u64>) -> usize {
     let alive = world.alive;
     let says = |ms: &u64| {
         let now = Instant(ms * 1_000);
-        let said = world.manager(0).lose_row(0, 7, alive, now);
+        let said = world.manager(0).lose_row(0, (7, 7), alive, now);
         let Some(LockMessage::Overtaken(ticket, table)) = said else { return false };
         world.manager(1).overtaken(ticket, table, now);
         true
@@ -1221,6 +1221,19 @@ fn newcomers_yield_until_the_overtaken_one_has_a_row() {
     world.manager(1).served(ticket);
     assert!(!yields(&mut world, 0, 7, [20, 21]) && !yields(&mut world, 1, 7, [20, 21]));
     assert_eq!(loses_rows(&mut world, 22..24), 0, "it counts anew");
+}
+
+#[test]
+fn no_priority_in_a_partition_that_one_node_has() {
+    let mut world = World::new(1, 2, 1, false);
+    world.now = 10_000_000;
+    assert!(world.updates(0, 0, 1).is_some());
+    let alive = world.alive;
+    assert!((1..20).all(|now| world.manager(0).lose_row(0, (8, 7), alive, Instant(now)).is_none()));
+    assert!(world.updates(1, 0, 2).is_some());
+    let said = (200_000..200_020)
+        .find_map(|now| world.manager(0).lose_row(0, (8, 7), alive, Instant(now)));
+    assert!(matches!(said, Some(LockMessage::Overtaken(_, 8))), "{said:?}");
 }
 
 #[test]

@@ -34,11 +34,11 @@ pub fn give_way(table: u64) {
     }
 }
 
-/// It goes on to another one, since its last one has ceased to match.
-pub fn lose_row(table: u64) {
+/// It goes on to another one, since its last one has ceased to match. That is in the queue's `table`, or its partition.
+pub fn lose_row(queue: u64, table: u64) {
     let (me, others) = (proc::my_procno() as usize, peers());
     PURSUES.set(true);
-    tell(shmem::row_locks(|locks| locks.lose_row(me, table, others, proc::now())));
+    tell(shmem::row_locks(|locks| locks.lose_row(me, (queue, table), others, proc::now())));
 }
 
 /// It has got a row.

@@ -367,7 +367,9 @@ unsafe fn lock_rows(plan: *mut pg_sys::PlanState, slot: *mut pg_sys::TupleTableS
                 true
             }
             Taker::Locks(state) => {
-                with_watched(plan, |watched| watched.consumer.as_mut().map(Consumer::goes_on));
+                with_watched(plan, |watched| {
+                    watched.consumer.as_mut().map(|one| one.goes_on(state, slot))
+                });
                 marked_rows::lock(state, slot, &|table, place, strength, policy| {
                     let (had, how) =
                         (offer(plan, table, place, strength), (strength, Purpose::Hold));

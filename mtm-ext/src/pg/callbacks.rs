@@ -74,8 +74,8 @@ pub struct Callbacks {
     pub sleep_for_row: fn(u32, u64, &mut dyn FnMut()) -> bool,
     /// Pauses while a statement has the right of way in this table.
     pub give_way: fn(u64),
-    /// This session's statement goes on to another row of this table, since its last one has ceased to match.
-    pub lose_row: fn(u64),
+    /// This session's statement goes on to another row of this table, in this partition, since its last one has ceased to match.
+    pub lose_row: fn(u64, u64),
     /// It has got a row.
     pub end_pursuit: fn(),
     /// A part of the transaction begins that can be rolled back.

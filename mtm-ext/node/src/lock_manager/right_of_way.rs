@@ -7,12 +7,12 @@ use super::{LockManager, LockMessage, Strength, Ticket};
 use mtm_core::{Instant, NodeSet};
 
 impl LockManager<'_> {
-    /// The statement of the process at `at` goes on to another row of this table, since its last one has ceased to match.
-    /// Returns what the `others` are to be told.
+    /// The statement of the process at `at` goes on to another row of a `queue`, since its last one has ceased to match.
+    /// The row is in `table`, which may be a partition of that. Returns what the `others` are to be told.
     pub fn lose_row(
         &mut self,
         at: usize,
-        table: u64,
+        (queue, table): (u64, u64),
         others: NodeSet,
         now: Instant,
     ) -> Option<LockMessage> {
@@ -25,8 +25,8 @@ impl LockManager<'_> {
         }
         let ticket = priority.map_or_else(|| self.ticket(at), |(ticket, _)| ticket);
         self.places[at].pursuit.priority = Some((ticket, now));
-        self.overtaken(ticket, table, now);
-        Some(LockMessage::Overtaken(ticket, table))
+        self.overtaken(ticket, queue, now);
+        Some(LockMessage::Overtaken(ticket, queue))
     }
 
     /// That statement has got a row, or its transaction is over. Returns the same.

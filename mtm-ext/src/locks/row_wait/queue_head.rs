@@ -1,6 +1,6 @@
 //! Statements that wait for the first rows that match, as the consumers of a queue without SKIP LOCKED do (specs/adr/0319).
 
-use super::hashes::hash_name;
+use super::hashes::{hash_name, name_of};
 use super::taker::Taker;
 use super::{demand, marked_rows};
 use crate::pg::callbacks::callbacks;
@@ -49,9 +49,21 @@ impl Consumer {
     }
 
     /// It comes to another row.
-    pub(super) fn goes_on(&mut self) {
-        if core::mem::replace(&mut self.pursues, true) {
-            (callbacks().lose_row)(self.table);
+    ///
+    /// # Safety
+    /// The plan below `state` has just given that.
+    pub(super) unsafe fn goes_on(
+        &mut self,
+        state: *mut pg_sys::LockRowsState,
+        row: *mut pg_sys::TupleTableSlot,
+    ) {
+        // SAFETY: the caller's promise; marks are of open tables.
+        unsafe {
+            if core::mem::replace(&mut self.pursues, true)
+                && let Some((mark, _)) = marked_rows::first(state, row)
+            {
+                (callbacks().lose_row)(self.table, name_of((*mark).relation));
+            }
         }
     }
 

@@ -127,7 +127,11 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
         let (is_concurrent, targets) = (is_alone && tables.are_beside_writers, Target::all(tables));
         match is_concurrent {
             // It may wait for the build of an index, which waits for all older snapshots.
-            true => sqlrun::without_snapshot(|| locker::lock(targets, policy, need)),
+            true => sqlrun::without_snapshot(|| {
+                // The statement cannot go on after an error, which leaves it without one.
+                super::harmless_look::does_more();
+                locker::lock(targets, policy, need);
+            }),
             false => locker::lock(targets, policy, need),
         }
         // SAFETY: the caller's promise.

@@ -56,7 +56,18 @@ fn changes_of_an_object_follow_each_other(a: &Arena) -> Result<()> {
     table(a, "ow_noted")?;
     let anew = "DROP FUNCTION IF EXISTS ow_f; CREATE FUNCTION ow_f(int) RETURNS int RETURN 1";
     a.run(1, &format!("CREATE TYPE ow_kind AS ENUM ('a'); CREATE SCHEMA ow_gone; {anew}"))?;
+    a.run(
+        1,
+        "CREATE TRIGGER idle BEFORE UPDATE ON ow_noted FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+         CREATE POLICY open ON ow_noted USING (true); CREATE RULE told AS ON DELETE TO ow_noted DO ALSO NOTIFY ow_noted;
+         CREATE DOMAIN ow_count AS int CONSTRAINT positive CHECK (VALUE > 0)",
+    )?;
     for both in [
+        "COMMENT ON TRIGGER idle ON ow_noted IS 'noted'",
+        "COMMENT ON POLICY open ON ow_noted IS 'noted'",
+        "COMMENT ON RULE told ON ow_noted IS 'noted'",
+        "COMMENT ON CONSTRAINT ow_noted_pkey ON ow_noted IS 'noted'",
+        "COMMENT ON CONSTRAINT positive ON DOMAIN ow_count IS 'noted'",
         "ALTER TYPE ow_kind ADD VALUE IF NOT EXISTS 'b'",
         "COMMENT ON COLUMN ow_noted.v IS 'noted'",
         "COMMENT ON FUNCTION ow_f IS 'noted'",
@@ -161,6 +172,8 @@ fn nobody_is_refused_for_a_row_of_a_catalog(a: &Arena) -> Result<()> {
         "ALTER FUNCTION ow_g OWNER TO ow_role",
         "CREATE OR REPLACE VIEW ow_new AS SELECT 1",
         "CREATE INDEX IF NOT EXISTS ow_index ON ow_granted(v)",
+        "CREATE STATISTICS IF NOT EXISTS ow_statistics ON id, v FROM ow_granted",
+        "ALTER STATISTICS ow_statistics SET STATISTICS 5",
         grant,
     ] {
         follows(a, both, both)?;

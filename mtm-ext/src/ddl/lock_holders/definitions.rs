@@ -161,7 +161,8 @@ fn keys(objects: Vec<Object>, aspect: &[u8], counts: impl Fn(Object, Oid) -> boo
         return Vec::new();
     }
     let key = |object, snapshot| {
-        let name = Name::of(object, snapshot).filter(|name| counts(object, name.owner))?;
+        let name = Name::of(object, snapshot).or_else(|| Name::of_part(object, snapshot));
+        let name = name.filter(|name| counts(object, name.owner))?;
         Some(hash_name(aspect, &name.key.to_le_bytes()))
     };
     catalog::as_committed(|snapshot| {
@@ -260,6 +261,10 @@ unsafe fn altered(stmt: *const pg_sys::Node) -> Option<Object> {
                     pg_sys::ProcedureRelationId,
                     signatures::Signature::of(&*stmt.cast())?.find(),
                 ))
+            }
+            NodeTag::T_AlterStatsStmt => {
+                let names = (*stmt.cast::<pg_sys::AlterStatsStmt>()).defnames;
+                named(ObjectType::OBJECT_STATISTIC_EXT, names.cast())
             }
             NodeTag::T_AlterExtensionStmt => {
                 let name = (*stmt.cast::<pg_sys::AlterExtensionStmt>()).extname;

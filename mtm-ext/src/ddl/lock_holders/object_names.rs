@@ -5,6 +5,7 @@ use super::described::version;
 use super::signatures;
 use crate::ddl::acl::{self, Row};
 use crate::ddl::describe::{as_oid, is_comparable};
+use crate::ddl::temporary_dependencies;
 use crate::locks::row_wait::hash_name;
 use crate::pg::parse::{bytes, c_text};
 use pgrx::pg_sys::{self, Oid, SysCacheIdentifier};
@@ -48,6 +49,18 @@ impl Name {
             schema,
             owner,
         })
+    }
+
+    /// The same of a trigger, rule, policy or constraint, which has schema and owner of its table or domain.
+    pub(super) fn of_part(part: Object, snapshot: pg_sys::Snapshot) -> Option<Self> {
+        let word = version(part, snapshot)?.name.1?;
+        let whole = temporary_dependencies::needed(part.0, part.1)
+            .into_iter()
+            .map(|one| (one.class, one.oid))
+            .filter(|one| temporary_dependencies::belongs(part, *one))
+            .find_map(|one| Self::of(one, snapshot))?;
+        let place = [&part.0.to_u32().to_le_bytes()[..], &whole.key.to_le_bytes()].concat();
+        Some(Self { key: hash_name(&place, &word), word, ..whole })
     }
 }
 

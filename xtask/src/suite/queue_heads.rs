@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 checks!("queue_heads":
     each_node_gets_its_share,
     newcomers_pause_in_other_partitions,
+    nobody_pauses_on_one_node,
     also_with_other_locks,
     who_has_passed_many_rows_still_waits,
 );
@@ -76,39 +77,51 @@ fn each_node_gets_its_share(a: &Arena) -> Result<()> {
     Ok(())
 }
 
-/// One consumer goes slowly through a partition whose jobs are done, while the head is in the next one.
 fn newcomers_pause_in_other_partitions(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    a.run(
-        1,
-        "CREATE TABLE qh_parted(id int PRIMARY KEY, open bool DEFAULT true) PARTITION BY RANGE (id);
-         CREATE TABLE qh_old PARTITION OF qh_parted FOR VALUES FROM (0) TO (20000);
-         CREATE TABLE qh_new PARTITION OF qh_parted FOR VALUES FROM (20000) TO (MAXVALUE);
-         INSERT INTO qh_parted SELECT generate_series(0, 20000)",
-    )?;
-    let gate = writer(a, 1, "UPDATE qh_old SET open = false")?;
-    let (newcomer, late) = (a.on(1)?, a.on(2)?);
+    beside_a_late_consumer(a, 2, true)
+}
+
+fn nobody_pauses_on_one_node(a: &Arena) -> Result<()> {
+    beside_a_late_consumer(a, 1, false)
+}
+
+/// One on `node` goes slowly through a partition whose jobs are done, while the head is in the next one. Whether a newcomer
+/// on node 1 `pauses` meanwhile.
+fn beside_a_late_consumer(a: &Arena, node: usize, pauses: bool) -> Result<()> {
+    let name = format!("qh_parted_{node}");
+    let sql = format!(
+        "CREATE TABLE {name}(id int PRIMARY KEY, open bool DEFAULT true) PARTITION BY RANGE (id);
+         CREATE TABLE {name}_old PARTITION OF {name} FOR VALUES FROM (0) TO (20000);
+         CREATE TABLE {name}_new PARTITION OF {name} FOR VALUES FROM (20000) TO (MAXVALUE);
+         INSERT INTO {name} SELECT generate_series(0, 20000)"
+    );
+    a.run(1, &sql)?;
+    let gate = writer(a, 1, &format!("UPDATE {name}_old SET open = false"))?;
+    let (newcomer, late) = (a.on(1)?, a.on(node)?);
     late.run("SET enable_sort = off")?;
-    let take = head("qh_parted", 1);
+    let take = head(&name, 1);
     let slowly = take.replace("WHERE", "WHERE pg_sleep(0.001)::text = '' AND");
     let canceller = late.canceller();
-    let ended = while_waits(a, 2, &late, &slowly, || {
+    let ended = while_waits(a, node, &late, &slowly, || {
         gate.run("COMMIT")?;
-        // A busy machine may hold up one statement, but hardly five in a row.
-        let paused = until("newcomers pause", Duration::from_secs(10), || {
+        comes_true(a, node, &format!("SELECT xmax::text <> '0' FROM {name} WHERE id = 100"))?;
+        // A busy machine may hold up one of the two, but hardly five times in a row.
+        let what = if pauses { "newcomers pause" } else { "newcomers go on" };
+        let seen = until(what, Duration::from_secs(10), || {
             for _ in 0..5 {
                 let begun = Instant::now();
                 newcomer.run(&take)?;
-                if begun.elapsed() < Duration::from_millis(90) {
+                if (begun.elapsed() >= Duration::from_millis(90)) != pauses {
                     return Ok(None);
                 }
             }
             Ok(Some(()))
         });
         canceller.cancel()?;
-        paused
+        seen
     })?;
     ensure!(ended.is_err_and(|error| error.state == "57014"), "it has come to the head");
     Ok(())

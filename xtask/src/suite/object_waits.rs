@@ -76,6 +76,11 @@ fn changes_of_an_object_follow_each_other(a: &Arena) -> Result<()> {
     ] {
         follows(a, both, both)?;
     }
+    follows(
+        a,
+        "COMMENT ON CONSTRAINT positive ON DOMAIN ow_count IS 'last'",
+        "ALTER DOMAIN ow_count DROP CONSTRAINT positive",
+    )?;
     follows(a, "CREATE VIEW ow_gone.v AS SELECT", "DROP SCHEMA ow_gone CASCADE")?;
     a.expect("SELECT enum_last(NULL::ow_kind), ow_f(0), to_regnamespace('ow_gone')", "b,1,~")
 }

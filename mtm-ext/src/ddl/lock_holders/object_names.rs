@@ -52,13 +52,17 @@ impl Name {
     }
 
     /// The same of a trigger, rule, policy or constraint, which has schema and owner of its table or domain.
+    /// A domain stands for its constraints: no lock of a table keeps their changes apart from its own.
     pub(super) fn of_part(part: Object, snapshot: pg_sys::Snapshot) -> Option<Self> {
         let word = version(part, snapshot)?.name.1?;
-        let whole = temporary_dependencies::needed(part.0, part.1)
+        let (class, whole) = temporary_dependencies::needed(part.0, part.1)
             .into_iter()
             .map(|one| (one.class, one.oid))
             .filter(|one| temporary_dependencies::belongs(part, *one))
-            .find_map(|one| Self::of(one, snapshot))?;
+            .find_map(|one| Some((one.0, Self::of(one, snapshot)?)))?;
+        if class == pg_sys::TypeRelationId {
+            return Some(whole);
+        }
         let place = [&part.0.to_u32().to_le_bytes()[..], &whole.key.to_le_bytes()].concat();
         Some(Self { key: hash_name(&place, &word), word, ..whole })
     }

@@ -67,6 +67,7 @@ mod like_plain;
 pub(crate) mod load;
 mod local;
 mod local_waits;
+mod lock_extent;
 mod lock_table;
 mod log_messages;
 mod lost_proxies;
@@ -284,6 +285,7 @@ const GROUPS: &[&[Check]] = &[
     exclusions::CHECKS,
     many_rows::CHECKS,
     table_locks::CHECKS,
+    lock_extent::CHECKS,
     object_waits::CHECKS,
     dependency_waits::CHECKS,
     statements_in_triggers::CHECKS,

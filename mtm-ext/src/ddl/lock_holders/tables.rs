@@ -2,6 +2,7 @@
 
 mod altered;
 mod maintained;
+mod recursion;
 
 use super::dependents::{self, Object, relation};
 use super::views;
@@ -13,6 +14,7 @@ use crate::pg::{catalog, compat, inheritance, sqlrun, sys};
 use core::ffi::c_char;
 use pgrx::pg_sys::{self, AlterTableType, ConstrType, NodeTag, ObjectType, Oid};
 use pgrx::spi;
+use recursion::Recursion;
 
 /// The lock that lets nobody else in.
 const ALL: i32 = pg_sys::AccessExclusiveLock.cast_signed();
@@ -70,10 +72,12 @@ impl Tables {
                 }
                 NodeTag::T_AlterDomainStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterDomainStmt>();
-                    tables.columns(ObjectType::OBJECT_DOMAIN, alter.typeName.cast(), INDEX);
+                    if may_refuse_rows(alter) {
+                        tables.columns(ObjectType::OBJECT_DOMAIN, alter.typeName.cast(), INDEX);
+                    }
                 }
                 NodeTag::T_AlterSeqStmt => {
-                    tables.named((*stmt.cast::<pg_sys::AlterSeqStmt>()).sequence, ROWS, 0);
+                    tables.only((*stmt.cast::<pg_sys::AlterSeqStmt>()).sequence, ROWS);
                 }
                 NodeTag::T_TruncateStmt => tables.truncated(&*stmt.cast()),
                 NodeTag::T_RefreshMatViewStmt => tables.refreshed(&*stmt.cast()),
@@ -90,29 +94,31 @@ impl Tables {
                     if index.concurrent {
                         tables.beside_writers(look_up(index.relation));
                     } else {
-                        tables.named(index.relation, INDEX, 0);
+                        tables.named(index.relation, Recursion::Partitions, INDEX, 0);
                     }
                 }
                 NodeTag::T_CreateTrigStmt => {
                     let trigger = &*stmt.cast::<pg_sys::CreateTrigStmt>();
-                    tables.named(trigger.relation, ROWS, pg_sys::ACL_TRIGGER);
-                    tables.named(trigger.constrrel, ROWS, pg_sys::ACL_TRIGGER);
+                    let recursion =
+                        if trigger.row { Recursion::Partitions } else { Recursion::None };
+                    tables.named(trigger.relation, recursion, ROWS, pg_sys::ACL_TRIGGER);
+                    tables.named(trigger.constrrel, Recursion::None, ROWS, pg_sys::ACL_TRIGGER);
                 }
                 NodeTag::T_ViewStmt if (*stmt.cast::<pg_sys::ViewStmt>()).replace => {
-                    tables.named((*stmt.cast::<pg_sys::ViewStmt>()).view, ALL, 0);
+                    tables.only((*stmt.cast::<pg_sys::ViewStmt>()).view, ALL);
                 }
                 NodeTag::T_RuleStmt => {
-                    tables.named((*stmt.cast::<pg_sys::RuleStmt>()).relation, ALL, 0);
+                    tables.only((*stmt.cast::<pg_sys::RuleStmt>()).relation, ALL);
                 }
                 NodeTag::T_CreatePolicyStmt => {
-                    tables.named((*stmt.cast::<pg_sys::CreatePolicyStmt>()).table, ALL, 0);
+                    tables.only((*stmt.cast::<pg_sys::CreatePolicyStmt>()).table, ALL);
                 }
                 NodeTag::T_AlterPolicyStmt => {
-                    tables.named((*stmt.cast::<pg_sys::AlterPolicyStmt>()).table, ALL, 0);
+                    tables.only((*stmt.cast::<pg_sys::AlterPolicyStmt>()).table, ALL);
                 }
                 NodeTag::T_RenameStmt => {
                     let rename = &*stmt.cast::<pg_sys::RenameStmt>();
-                    let table = tables.named(rename.relation, ALL, 0);
+                    let table = tables.named(rename.relation, Recursion::of_rename(rename), ALL, 0);
                     tables.composite(rename.renameType, rename.object);
                     if rename.renameType == ObjectType::OBJECT_ATTRIBUTE {
                         tables.found(dependents::TYPED, relation(table), b"", ALL);
@@ -125,7 +131,7 @@ impl Tables {
                 }
                 NodeTag::T_AlterObjectSchemaStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterObjectSchemaStmt>();
-                    tables.named(alter.relation, ALL, 0);
+                    tables.only(alter.relation, ALL);
                 }
                 NodeTag::T_AlterOwnerStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterOwnerStmt>();
@@ -227,11 +233,17 @@ impl Tables {
         }
     }
 
-    /// A table and what inherits from it, if its name says so.
+    /// A table, and those below it that the statement goes on to unless its name says ONLY.
     ///
     /// # Safety
     /// Null or a name of the parser.
-    unsafe fn named(&mut self, name: *const pg_sys::RangeVar, mode: i32, right: u32) -> Oid {
+    unsafe fn named(
+        &mut self,
+        name: *const pg_sys::RangeVar,
+        recursion: Recursion,
+        mode: i32,
+        right: u32,
+    ) -> Oid {
         // SAFETY: the caller's promise; catalog look-ups.
         unsafe {
             if name.is_null() {
@@ -242,14 +254,20 @@ impl Tables {
                 return pg_sys::InvalidOid;
             }
             self.add(table, mode);
-            // Foreign keys and triggers reach partitions only.
-            let is_inherited = right & (pg_sys::ACL_REFERENCES | pg_sys::ACL_TRIGGER) == 0
-                || pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_PARTITIONED_TABLE;
-            if (*name).inh && is_inherited {
+            if (*name).inh && recursion.goes_below(table) {
                 self.parts(table, mode);
             }
             table
         }
+    }
+
+    /// A relation of this user, and none below it.
+    ///
+    /// # Safety
+    /// As [`Self::named`].
+    unsafe fn only(&mut self, name: *const pg_sys::RangeVar, mode: i32) {
+        // SAFETY: the caller's promise.
+        unsafe { self.named(name, Recursion::None, mode, 0) };
     }
 
     /// A table that is changed CONCURRENTLY.
@@ -284,7 +302,12 @@ impl Tables {
                 NodeTag::T_Constraint => {
                     let constraint = &*node.cast::<pg_sys::Constraint>();
                     if constraint.contype == ConstrType::CONSTR_FOREIGN {
-                        self.named(constraint.pktable, ROWS, pg_sys::ACL_REFERENCES);
+                        self.named(
+                            constraint.pktable,
+                            Recursion::Partitions,
+                            ROWS,
+                            pg_sys::ACL_REFERENCES,
+                        );
                     }
                 }
                 NodeTag::T_ColumnDef => {
@@ -444,7 +467,7 @@ impl Tables {
         // SAFETY: a statement of the parser.
         unsafe {
             for name in of_kinds(truncate.relations, b"rpf") {
-                self.named(name, ALL, pg_sys::ACL_TRUNCATE);
+                self.named(name, Recursion::Children, ALL, pg_sys::ACL_TRUNCATE);
             }
         }
         let mut next = 0;
@@ -471,7 +494,7 @@ impl Tables {
         // SAFETY: a statement of the parser.
         unsafe {
             for name in of_kinds(lock.relations, b"rpv") {
-                let mut views = vec![self.named(name, lock.mode, right)];
+                let mut views = vec![self.named(name, Recursion::Children, lock.mode, right)];
                 let mut next = 0;
                 while let Some(view) = views.get(next) {
                     next += 1;
@@ -586,6 +609,12 @@ unsafe fn may_drop(table: Oid) -> bool {
         is_allowed(table, 0)
             || compat::is_owner_of_schema(pg_sys::get_rel_namespace(table), pg_sys::GetUserId())
     }
+}
+
+/// Whether a domain gets a constraint or NOT NULL, or one is validated. Also NOT VALID: rows that are under way are checked
+/// again where they arrive.
+fn may_refuse_rows(alter: &pg_sys::AlterDomainStmt) -> bool {
+    b"COV".contains(&(alter.subtype as u8))
 }
 
 /// Whether a statement adds or drops a column: the fields of a composite value travel by position.

@@ -1,6 +1,7 @@
 //! The tables that ALTER TABLE, ALTER INDEX and ALTER TYPE lock.
 
 use super::dependents::{self, relation};
+use super::recursion::Recursion;
 use super::{ALL, CHANGES, INDEX, PARTNERS, REFERRING, ROWS, Tables, ask, is_known_elsewhere};
 use crate::pg::parse::{bytes, elements, look_up};
 use pgrx::pg_sys::{self, AlterTableType, ObjectType, Oid};
@@ -15,11 +16,10 @@ impl Tables {
         // SAFETY: the caller's promise.
         unsafe {
             let mode = pg_sys::AlterTableGetLockLevel(alter.cmds);
-            let table = match mode >= INDEX {
-                true => self.named(alter.relation, mode, 0),
-                false => look_up(alter.relation),
-            };
-            if !self.own(table, mode) {
+            let commands = elements::<pg_sys::AlterTableCmd>(alter.cmds);
+            let farthest = commands.iter().map(|one| Recursion::of_command(&**one)).max();
+            let table = self.named(alter.relation, farthest.unwrap_or(Recursion::None), mode, 0);
+            if table == pg_sys::InvalidOid {
                 return;
             }
             if mode == ALL {
@@ -28,7 +28,7 @@ impl Tables {
             if alter.objtype == ObjectType::OBJECT_TYPE {
                 self.found(dependents::TYPED, relation(table), b"", ALL);
             }
-            for command in elements::<pg_sys::AlterTableCmd>(alter.cmds) {
+            for command in commands {
                 self.command(table, &*command);
             }
         }
@@ -75,7 +75,8 @@ impl Tables {
                 AlterTableType::AT_AttachPartition => self.attached(table, &*command.def.cast()),
                 AlterTableType::AT_DetachPartition => self.detached(table, &*command.def.cast()),
                 AlterTableType::AT_DetachPartitionFinalize => {
-                    self.named((*command.def.cast::<pg_sys::PartitionCmd>()).name, ALL, 0);
+                    let part = &*command.def.cast::<pg_sys::PartitionCmd>();
+                    self.named(part.name, Recursion::Partitions, ALL, 0);
                 }
                 AlterTableType::AT_AddInherit => _ = self.own(look_up(command.def.cast()), CHANGES),
                 AlterTableType::AT_DropColumn => {
@@ -103,7 +104,7 @@ impl Tables {
     /// As [`Self::command`].
     unsafe fn attached(&mut self, table: Oid, part: &pg_sys::PartitionCmd) {
         // SAFETY: the caller's promise.
-        let part = unsafe { self.named(part.name, ALL, 0) };
+        let part = unsafe { self.named(part.name, Recursion::Partitions, ALL, 0) };
         self.table_of_index(part);
         self.parent_of_partition(table);
         // A foreign key that the parent has, too, loses its triggers there.
@@ -121,7 +122,7 @@ impl Tables {
                 self.beside_writers(table);
                 self.beside_writers(look_up(part.name));
             } else {
-                self.named(part.name, ALL, 0);
+                self.named(part.name, Recursion::Partitions, ALL, 0);
                 self.parent_of_partition(table);
             }
         }

@@ -1,5 +1,6 @@
 //! The tables of statements that leave their columns and constraints as they are.
 
+use super::recursion::Recursion;
 use super::{ALL, CHANGES, INDEX, Tables};
 use crate::ddl::grant_targets;
 use crate::pg::compat;
@@ -16,7 +17,7 @@ impl Tables {
         // SAFETY: the caller's promise; a look-up that gives 0 for what is missing.
         unsafe {
             if pg_sys::get_rel_relkind(look_up(refresh.relation)) as u8 == pg_sys::RELKIND_MATVIEW {
-                self.named(refresh.relation, mode, compat::server::ACL_MAINTAIN);
+                self.named(refresh.relation, Recursion::None, mode, compat::server::ACL_MAINTAIN);
             }
         }
     }

@@ -1,0 +1,142 @@
+//! A schema change locks those tables on other nodes that it locks on its own, and no more. Each check passes on one server,
+//! too (`--plain`).
+
+use super::arena::{Arena, flat};
+use super::checks;
+use super::concurrently::writer;
+use crate::wait::until;
+use anyhow::{Context, Result, ensure};
+use std::time::Duration;
+
+checks!("lock_extent":
+    as_far_below_a_table_as_on_its_own_node,
+    children_are_written_beside_a_change_of_their_parent,
+    rows_are_written_beside_a_domain_that_asks_no_more,
+);
+
+/// A partitioned table and one that is inherited from, each with all that can be changed.
+const PARENTS: [&str; 2] = ["parted", "inherited"];
+
+/// `@` stands for the schema.
+fn families(a: &Arena, schema: &str) -> Result<()> {
+    let tables = "CREATE SCHEMA @; CREATE SCHEMA @_other; CREATE ROLE @_owner;
+        CREATE FUNCTION @.idle() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+        CREATE TABLE @.parted(id int PRIMARY KEY, v text CONSTRAINT filled CHECK (v <> '')) PARTITION BY RANGE (id);
+        CREATE TABLE @.parted_child PARTITION OF @.parted FOR VALUES FROM (0) TO (MAXVALUE) WITH (autovacuum_enabled = off);
+        CREATE TABLE @.middle PARTITION OF @.parted FOR VALUES FROM (MINVALUE) TO (0) PARTITION BY RANGE (id);
+        CREATE TABLE @.leaf PARTITION OF @.middle DEFAULT;
+        CREATE TABLE @.inherited(id int PRIMARY KEY, v text CONSTRAINT filled CHECK (v <> ''));
+        CREATE TABLE @.inherited_child(PRIMARY KEY (id)) INHERITS (@.inherited);";
+    let parts = "CREATE TRIGGER idle BEFORE UPDATE ON @.# FOR EACH ROW EXECUTE FUNCTION @.idle();
+        CREATE POLICY open ON @.# USING (true); CREATE RULE told AS ON DELETE TO @.# DO ALSO NOTIFY @;";
+    let sql = tables.to_owned() + &PARENTS.map(|parent| parts.replace('#', parent)).concat();
+    a.run(1, &sql.replace('@', schema)).map(drop)
+}
+
+/// They lock the parent `#` alone. Each leaves it as the next one needs it.
+const OF_THE_PARENT: [&str; 12] = [
+    "ALTER TABLE @.# ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
+    "ALTER TABLE @.# OWNER TO @_owner",
+    "ALTER TABLE @.# REPLICA IDENTITY FULL",
+    "ALTER TABLE @.# DISABLE RULE told",
+    "ALTER TABLE @.# ALTER v SET (n_distinct = 5)",
+    "ALTER TABLE @.# RENAME TO away; ALTER TABLE @.away RENAME TO #",
+    "ALTER TABLE @.# SET SCHEMA @_other; ALTER TABLE @_other.# SET SCHEMA @",
+    "CREATE POLICY closed ON @.# USING (false)",
+    "ALTER POLICY open ON @.# USING (id > 0)",
+    "ALTER POLICY open ON @.# RENAME TO ajar",
+    "CREATE RULE heard AS ON UPDATE TO @.# DO ALSO NOTIFY @",
+    "CREATE TRIGGER once AFTER INSERT ON @.# EXECUTE FUNCTION @.idle()",
+];
+
+/// They go on to some tables below it, or to all.
+const OF_MORE: [&str; 10] = [
+    "ALTER TABLE @.# ADD w int",
+    "ALTER TABLE @.# OWNER TO @_owner, ALTER v SET DEFAULT 'v'",
+    "ALTER TABLE @.# ALTER v SET STATISTICS 5",
+    "ALTER TABLE @.# DISABLE TRIGGER idle",
+    "ALTER TABLE @.# RENAME v TO w",
+    "ALTER TABLE @.# RENAME CONSTRAINT filled TO said",
+    "ALTER TRIGGER idle ON @.# RENAME TO lazy",
+    "CREATE TRIGGER each AFTER INSERT ON @.# FOR EACH ROW EXECUTE FUNCTION @.idle()",
+    "CREATE INDEX ON @.#(v)",
+    "ALTER TABLE @.parted DETACH PARTITION @.middle",
+];
+
+/// Each table of `le_locked` with the strongest lock that a session has, of those that other nodes are asked for.
+const LOCKED: &str = "SELECT DISTINCT ON (relname) relname, mode
+    FROM pg_locks JOIN pg_class c ON c.oid = relation JOIN pg_stat_activity USING (pid),
+        array_position('{ShareUpdateExclusiveLock,ShareLock,ShareRowExclusiveLock,ExclusiveLock,AccessExclusiveLock}', mode) strength
+    WHERE relnamespace = 'le_locked'::regnamespace AND relkind IN ('r', 'p') AND backend_type = 'client backend' AND strength > 0
+    ORDER BY relname, strength DESC";
+
+fn as_far_below_a_table_as_on_its_own_node(a: &Arena) -> Result<()> {
+    families(a, "le_locked")?;
+    let (changer, here, there) = (a.on(1)?, a.on(1)?, a.on(2)?);
+    for parent in PARENTS {
+        for change in OF_THE_PARENT.iter().chain(&OF_MORE) {
+            let change = change.replace('@', "le_locked").replace('#', parent);
+            until("the last change has no locks", Duration::from_secs(10), || {
+                Ok(there.run(LOCKED)?.is_empty().then_some(()))
+            })?;
+            changer.run(&format!("BEGIN; {change}"))?;
+            let (own, others) = (flat(&here.run(LOCKED)?), flat(&there.run(LOCKED)?));
+            changer.run("ROLLBACK")?;
+            ensure!(
+                !own.is_empty() && own == others,
+                "{change} locks {own}, and elsewhere {others}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Neither waits for the other, whoever is first. One `write` commits within the `change`, and one was open before it.
+fn pass_each_other(a: &Arena, write: &str, change: &str) -> Result<()> {
+    let (early, late) = (a.on(2)?, a.on(3)?);
+    for session in [&early, &late] {
+        // A session's first write to a partition locks the parent, and so does the first after an ANALYZE.
+        session.run(&format!("SET lock_timeout = '5s'; {write}"))?;
+    }
+    early.run(&format!("BEGIN; {write}"))?;
+    let changer = writer(a, 1, &format!("SET LOCAL lock_timeout = '5s'; {change}"))?;
+    late.run(write)?;
+    changer.run("COMMIT")?;
+    Ok(early.run(&format!("{write}; COMMIT")).map(drop)?)
+}
+
+fn children_are_written_beside_a_change_of_their_parent(a: &Arena) -> Result<()> {
+    families(a, "le_written")?;
+    a.run(1, "CREATE SEQUENCE le_written.next")?;
+    for parent in PARENTS {
+        let write = format!(
+            "INSERT INTO le_written.{parent}_child VALUES (nextval('le_written.next'), 'v')"
+        );
+        for change in OF_THE_PARENT {
+            let change = change.replace('@', "le_written").replace('#', parent);
+            pass_each_other(a, &write, &change).context(change)?;
+        }
+        a.expect(&format!("SELECT count(*) FROM le_written.{parent}"), "60")?;
+    }
+    Ok(())
+}
+
+/// What is allowed after such a change arrives everywhere at once.
+fn rows_are_written_beside_a_domain_that_asks_no_more(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE DOMAIN le_count AS int NOT NULL CONSTRAINT positive CHECK (VALUE > 0);
+         CREATE TABLE le_counted(id serial PRIMARY KEY, v le_count)",
+    )?;
+    for (change, value) in [
+        ("SET DEFAULT 7", "DEFAULT"),
+        ("DROP CONSTRAINT positive", "-2"),
+        ("DROP NOT NULL", "NULL"),
+        ("DROP DEFAULT", "DEFAULT"),
+    ] {
+        let change = format!("ALTER DOMAIN le_count {change}");
+        pass_each_other(a, "INSERT INTO le_counted(v) VALUES (1)", &change).context(change)?;
+        a.run(2, &format!("INSERT INTO le_counted(v) VALUES ({value})"))?;
+    }
+    a.expect("SELECT count(*), count(v), sum(v) FROM le_counted", "24,22,25")
+}

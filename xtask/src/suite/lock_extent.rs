@@ -10,6 +10,7 @@ use std::time::Duration;
 
 checks!("lock_extent":
     as_far_below_a_table_as_on_its_own_node,
+    also_what_hangs_on_the_table,
     children_are_written_beside_a_change_of_their_parent,
     rows_are_written_beside_a_domain_that_asks_no_more,
 );
@@ -63,32 +64,56 @@ const OF_MORE: [&str; 10] = [
     "ALTER TABLE @.parted DETACH PARTITION @.middle",
 ];
 
-/// Each table of `le_locked` with the strongest lock that a session has, of those that other nodes are asked for.
+/// Each table and sequence of a schema `@` with the strongest lock that a session has, of those that other nodes are asked for.
 const LOCKED: &str = "SELECT DISTINCT ON (relname) relname, mode
     FROM pg_locks JOIN pg_class c ON c.oid = relation JOIN pg_stat_activity USING (pid),
         array_position('{ShareUpdateExclusiveLock,ShareLock,ShareRowExclusiveLock,ExclusiveLock,AccessExclusiveLock}', mode) strength
-    WHERE relnamespace = 'le_locked'::regnamespace AND relkind IN ('r', 'p') AND backend_type = 'client backend' AND strength > 0
+    WHERE relnamespace = '@'::regnamespace AND relkind IN ('r', 'p', 'S') AND backend_type = 'client backend' AND strength > 0
     ORDER BY relname, strength DESC";
+
+/// Each change is rolled back.
+fn lock_the_same(a: &Arena, schema: &str, changes: &[impl AsRef<str>]) -> Result<()> {
+    let (changer, here, there) = (a.on(1)?, a.on(1)?, a.on(2)?);
+    let locked = LOCKED.replace('@', schema);
+    for change in changes.iter().map(|one| one.as_ref().replace('@', schema)) {
+        until("the last change has no locks", Duration::from_secs(10), || {
+            Ok(there.run(&locked)?.is_empty().then_some(()))
+        })?;
+        changer.run(&format!("BEGIN; {change}"))?;
+        let (own, others) = (flat(&here.run(&locked)?), flat(&there.run(&locked)?));
+        changer.run("ROLLBACK")?;
+        ensure!(!own.is_empty() && own == others, "{change} locks {own}, and elsewhere {others}");
+    }
+    Ok(())
+}
 
 fn as_far_below_a_table_as_on_its_own_node(a: &Arena) -> Result<()> {
     families(a, "le_locked")?;
-    let (changer, here, there) = (a.on(1)?, a.on(1)?, a.on(2)?);
-    for parent in PARENTS {
-        for change in OF_THE_PARENT.iter().chain(&OF_MORE) {
-            let change = change.replace('@', "le_locked").replace('#', parent);
-            until("the last change has no locks", Duration::from_secs(10), || {
-                Ok(there.run(LOCKED)?.is_empty().then_some(()))
-            })?;
-            changer.run(&format!("BEGIN; {change}"))?;
-            let (own, others) = (flat(&here.run(LOCKED)?), flat(&there.run(LOCKED)?));
-            changer.run("ROLLBACK")?;
-            ensure!(
-                !own.is_empty() && own == others,
-                "{change} locks {own}, and elsewhere {others}"
-            );
-        }
-    }
-    Ok(())
+    let changes = OF_THE_PARENT.iter().chain(&OF_MORE);
+    let changes = changes.flat_map(|change| PARENTS.map(|parent| change.replace('#', parent)));
+    lock_the_same(a, "le_locked", &changes.collect::<Vec<_>>())
+}
+
+fn also_what_hangs_on_the_table(a: &Arena) -> Result<()> {
+    let tables = "CREATE SCHEMA @; CREATE SCHEMA @_other;
+        CREATE TABLE @.days(id int PRIMARY KEY) PARTITION BY LIST (id);
+        CREATE TABLE @.first PARTITION OF @.days FOR VALUES IN (1);
+        CREATE TABLE @.notes(day int CONSTRAINT of_day REFERENCES @.days) PARTITION BY LIST (day);
+        CREATE TABLE @.any_notes PARTITION OF @.notes DEFAULT;
+        CREATE TABLE @.events(id int) PARTITION BY LIST (id);
+        CREATE TABLE @.rest PARTITION OF @.events DEFAULT PARTITION BY LIST (id);
+        CREATE TABLE @.all_the_rest PARTITION OF @.rest DEFAULT;
+        CREATE TABLE @.joins(id int); CREATE TABLE @.numbered(id serial PRIMARY KEY)";
+    a.run(1, &tables.replace('@', "le_hung"))?;
+    let changes = [
+        "ALTER TABLE @.notes DROP CONSTRAINT of_day",
+        "TRUNCATE @.first CASCADE",
+        "CREATE TABLE @.new PARTITION OF @.events FOR VALUES IN (1)",
+        "ALTER TABLE @.events ATTACH PARTITION @.joins FOR VALUES IN (1)",
+        "ALTER TABLE @.numbered SET SCHEMA @_other",
+        "ALTER TABLE @.numbered SET UNLOGGED",
+    ];
+    lock_the_same(a, "le_hung", &changes)
 }
 
 /// Neither waits for the other, whoever is first. One `write` commits within the `change`, and one was open before it.

@@ -131,7 +131,10 @@ impl Tables {
                 }
                 NodeTag::T_AlterObjectSchemaStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterObjectSchemaStmt>();
-                    tables.only(alter.relation, ALL);
+                    let table = tables.only(alter.relation, ALL);
+                    if table != pg_sys::InvalidOid {
+                        tables.found(dependents::SEQUENCES, relation(table), b"", ALL);
+                    }
                 }
                 NodeTag::T_AlterOwnerStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterOwnerStmt>();
@@ -265,9 +268,9 @@ impl Tables {
     ///
     /// # Safety
     /// As [`Self::named`].
-    unsafe fn only(&mut self, name: *const pg_sys::RangeVar, mode: i32) {
+    unsafe fn only(&mut self, name: *const pg_sys::RangeVar, mode: i32) -> Oid {
         // SAFETY: the caller's promise.
-        unsafe { self.named(name, Recursion::None, mode, 0) };
+        unsafe { self.named(name, Recursion::None, mode, 0) }
     }
 
     /// A table that is changed CONCURRENTLY.
@@ -337,7 +340,7 @@ impl Tables {
             for parent in elements::<pg_sys::RangeVar>(create.inhRelations) {
                 let (table, is_partition) = (look_up(parent), !create.partbound.is_null());
                 if self.own(table, if is_partition { ALL } else { CHANGES }) && is_partition {
-                    self.parent_of_partition(table);
+                    self.parent_of_new_partition(table);
                 }
             }
         }
@@ -472,7 +475,7 @@ impl Tables {
         }
         let mut next = 0;
         while truncate.behavior == pg_sys::DropBehavior::DROP_CASCADE && next < self.all.len() {
-            self.found(REFERRING, relation(self.all[next].oid), b"", ALL);
+            self.with_partitions(ask(REFERRING, relation(self.all[next].oid), b""), ALL);
             next += 1;
         }
         if truncate.restart_seqs {
@@ -521,18 +524,29 @@ impl Tables {
         self.found(PARTNERS, relation(table), b"", ROWS);
     }
 
-    /// A new partition takes what belongs to it out of the default one.
+    /// The default partition is searched for rows that belong to the new one.
+    fn parent_of_new_partition(&mut self, table: Oid) {
+        default_partition(table).into_iter().for_each(|default| self.parts(default, ALL));
+        self.parent_of_partition(table);
+    }
+
+    /// The default partition gets other bounds when another one comes or goes.
     fn default_partition(&mut self, table: Oid) {
-        // SAFETY: a catalog look-up.
-        let default = unsafe { sys::get_default_partition_oid(table) };
-        if default != pg_sys::InvalidOid {
-            self.add(default, ALL);
-        }
+        default_partition(table).into_iter().for_each(|default| self.add(default, ALL));
     }
 
     /// What a query says of an object.
     fn found(&mut self, query: &str, object: Object, name: &[u8], mode: i32) {
         self.of_any_owner(ask(query, object, name), mode);
+    }
+
+    /// Tables at the other end of foreign keys, whose triggers are on each partition.
+    fn with_partitions(&mut self, tables: Vec<Oid>, mode: i32) {
+        let below = |table| match Recursion::Partitions.goes_below(table) {
+            true => inheritance::with_attached(table),
+            false => vec![table],
+        };
+        self.of_any_owner(tables.into_iter().flat_map(below).collect(), mode);
     }
 
     fn of_any_owner(&mut self, tables: Vec<Oid>, mode: i32) {
@@ -557,6 +571,11 @@ fn ask(query: &str, (class, object): Object, name: &[u8]) -> Vec<Oid> {
     sqlrun::with_snapshot(|| found = ask());
     let found = found.unwrap_or_else(|error| pgrx::error!("tables of the database: {error}"));
     found.into_iter().flatten().collect()
+}
+
+fn default_partition(table: Oid) -> Option<Oid> {
+    // SAFETY: a catalog look-up.
+    Some(unsafe { sys::get_default_partition_oid(table) }).filter(|one| *one != pg_sys::InvalidOid)
 }
 
 /// The server raises an ERROR when it is asked for the rights on a table that has gone.

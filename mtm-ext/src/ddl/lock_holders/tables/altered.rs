@@ -87,12 +87,15 @@ impl Tables {
                     self.found(dependents::SEQUENCES, whole, &name, ALL);
                 }
                 AlterTableType::AT_AlterColumnType | AlterTableType::AT_DropConstraint => {
-                    self.found(PARTNERS, whole, &name, ALL);
+                    self.with_partitions(ask(PARTNERS, whole, &name), ALL);
                 }
                 AlterTableType::AT_SetIdentity => {
                     self.found(dependents::SEQUENCES, whole, &name, ROWS)
                 }
-                AlterTableType::AT_DropIdentity | AlterTableType::AT_ChangeOwner => {
+                AlterTableType::AT_DropIdentity
+                | AlterTableType::AT_ChangeOwner
+                | AlterTableType::AT_SetLogged
+                | AlterTableType::AT_SetUnLogged => {
                     self.found(dependents::SEQUENCES, whole, &name, ALL);
                 }
                 _ => {}
@@ -106,7 +109,7 @@ impl Tables {
         // SAFETY: the caller's promise.
         let part = unsafe { self.named(part.name, Recursion::Partitions, ALL, 0) };
         self.table_of_index(part);
-        self.parent_of_partition(table);
+        self.parent_of_new_partition(table);
         // A foreign key that the parent has, too, loses its triggers there.
         let [mut common, of_parent] = [part, table].map(|one| ask(REFERRED, relation(one), b""));
         common.retain(|one| of_parent.contains(one));

@@ -466,7 +466,7 @@ fn what_is_read_before_the_query_has_its_snapshot(a: &Arena) -> Result<()> {
             "CREATE TABLE early_read(v int PRIMARY KEY); INSERT INTO early_read VALUES (0);
              SELECT lo_from_bytea(770201, '\\x00');
              CREATE FUNCTION early_value() RETURNS int LANGUAGE plpgsql IMMUTABLE AS
-                 'BEGIN RETURN v FROM early_read, pg_advisory_xact_lock(7702); END';
+                 'BEGIN RETURN v FROM public.early_read, pg_advisory_xact_lock(7702); END';
              CREATE MATERIALIZED VIEW early_view AS {query} WITH NO DATA"
         ),
     )?;

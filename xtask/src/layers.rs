@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 30] = [
+const ON_NEWEST: [&str; 31] = [
     "receiver_terminated_within",
     "last_values::",
     "commit::",
@@ -74,6 +74,7 @@ const ON_NEWEST: [&str; 30] = [
     "local_waits::",
     "row_orders::",
     "awaited_rows::",
+    "lock_extent::",
     "object_waits::",
     "dependency_waits::",
     "exclusions::",

@@ -3,7 +3,8 @@
 
 use super::arena::{Arena, flat};
 use super::checks;
-use super::concurrently::writer;
+use super::concurrently::{comes_true, writer};
+use super::row_waits::while_waits;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use std::time::Duration;
 checks!("lock_extent":
     as_far_below_a_table_as_on_its_own_node,
     also_what_hangs_on_the_table,
+    a_new_partition_waits_for_what_it_refers_to_first,
     children_are_written_beside_a_change_of_their_parent,
     rows_are_written_beside_a_domain_that_asks_no_more,
 );
@@ -108,12 +110,37 @@ fn also_what_hangs_on_the_table(a: &Arena) -> Result<()> {
     let changes = [
         "ALTER TABLE @.notes DROP CONSTRAINT of_day",
         "TRUNCATE @.first CASCADE",
+        "CREATE TABLE @.second PARTITION OF @.days FOR VALUES IN (2)",
+        "ALTER TABLE @.days DETACH PARTITION @.first",
         "CREATE TABLE @.new PARTITION OF @.events FOR VALUES IN (1)",
         "ALTER TABLE @.events ATTACH PARTITION @.joins FOR VALUES IN (1)",
         "ALTER TABLE @.numbered SET SCHEMA @_other",
         "ALTER TABLE @.numbered SET UNLOGGED",
     ];
     lock_the_same(a, "le_hung", &changes)
+}
+
+/// Meanwhile it keeps nobody from the tables that refer to it, also if their keys are older.
+fn a_new_partition_waits_for_what_it_refers_to_first(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE le_between(id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE le_joins(id int PRIMARY KEY);
+         CREATE TABLE le_refers(id int REFERENCES le_between); CREATE TABLE le_referred(id int PRIMARY KEY);
+         ALTER TABLE le_between ADD FOREIGN KEY (id) REFERENCES le_referred",
+    )?;
+    let (changer, user) = (a.on(1)?, writer(a, 2, "INSERT INTO le_referred VALUES (1)")?);
+    let attach = "ALTER TABLE le_between ATTACH PARTITION le_joins FOR VALUES IN (1)";
+    while_waits(a, 1, &changer, attach, || {
+        comes_true(
+            a,
+            2,
+            "SELECT count(*) > 0 FROM pg_locks WHERE relation = 'le_referred'::regclass AND NOT granted",
+        )?;
+        let locked = user.run("LOCK le_refers IN ROW EXCLUSIVE MODE NOWAIT");
+        user.run("COMMIT")?;
+        Ok(locked.map(drop)?)
+    })??;
+    Ok(())
 }
 
 /// Neither waits for the other, whoever is first. One `write` commits within the `change`, and one was open before it.

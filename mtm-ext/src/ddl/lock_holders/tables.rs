@@ -518,19 +518,15 @@ impl Tables {
         }
     }
 
-    /// What else a table locks that gains or loses a partition: that takes part in its foreign keys, or ceases to.
-    fn parent_of_partition(&mut self, table: Oid) {
-        self.default_partition(table);
-        self.found(PARTNERS, relation(table), b"", ROWS);
-    }
-
-    /// The default partition is searched for rows that belong to the new one.
+    /// What else a table locks that gains a partition, in the server's order. The default one is searched for its rows, and
+    /// it takes part in the table's foreign keys.
     fn parent_of_new_partition(&mut self, table: Oid) {
         default_partition(table).into_iter().for_each(|default| self.parts(default, ALL));
-        self.parent_of_partition(table);
+        self.found(REFERRED, relation(table), b"", ROWS);
+        self.found(REFERRING_ROOTS, relation(table), b"", ROWS);
     }
 
-    /// The default partition gets other bounds when another one comes or goes.
+    /// The default partition gets other bounds when another one goes.
     fn default_partition(&mut self, table: Oid) {
         default_partition(table).into_iter().for_each(|default| self.add(default, ALL));
     }
@@ -604,6 +600,14 @@ const PARENTS: &str =
 
 const REFERRING: &str = "SELECT conrelid FROM pg_constraint \
      WHERE contype = 'f' AND confrelid = $2 AND $1 <> 0 AND $3 = ''";
+
+/// The same without partitions that have their foreign key from their parent.
+const REFERRING_ROOTS: &str = "SELECT conrelid FROM pg_constraint f \
+     WHERE contype = 'f' AND confrelid = $2 AND $1 <> 0 AND $3 = '' \
+     AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = f.conparentid AND conrelid <> f.conrelid)";
+
+const REFERRED: &str = "SELECT confrelid FROM pg_constraint \
+     WHERE contype = 'f' AND conrelid = $2 AND $1 <> 0 AND $3 = ''";
 
 /// Whether the user may ask for the statement: who may not must not keep others waiting.
 ///

@@ -2,12 +2,12 @@
 
 use super::dependents::{self, relation};
 use super::recursion::Recursion;
-use super::{ALL, CHANGES, INDEX, PARTNERS, REFERRING, ROWS, Tables, ask, is_known_elsewhere};
+use super::{
+    ALL, CHANGES, INDEX, PARTNERS, REFERRED, REFERRING, REFERRING_ROOTS, ROWS, Tables, ask,
+    is_known_elsewhere,
+};
 use crate::pg::parse::{bytes, elements, look_up};
 use pgrx::pg_sys::{self, AlterTableType, ObjectType, Oid};
-
-const REFERRED: &str = "SELECT confrelid FROM pg_constraint \
-     WHERE contype = 'f' AND conrelid = $2 AND $1 <> 0 AND $3 = ''";
 
 impl Tables {
     /// # Safety
@@ -124,12 +124,14 @@ impl Tables {
             if part.concurrent {
                 self.beside_writers(table);
                 self.beside_writers(look_up(part.name));
+                // Rows that refer to the partition are looked for in the first step, and their constraints go in the last.
+                self.found(REFERRING, relation(table), b"", INDEX);
             } else {
                 self.named(part.name, Recursion::Partitions, ALL, 0);
-                self.parent_of_partition(table);
+                self.default_partition(table);
+                self.found(REFERRING_ROOTS, relation(table), b"", ALL);
+                self.found(REFERRED, relation(table), b"", ROWS);
             }
         }
-        // Rows that refer to the partition are looked for in the first step, and their constraints go in the last.
-        self.found(REFERRING, relation(table), b"", if part.concurrent { INDEX } else { ALL });
     }
 }

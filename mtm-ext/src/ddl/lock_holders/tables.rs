@@ -521,14 +521,14 @@ impl Tables {
     /// What else a table locks that gains a partition, in the server's order. The default one is searched for its rows, and
     /// it takes part in the table's foreign keys.
     fn parent_of_new_partition(&mut self, table: Oid) {
-        default_partition(table).into_iter().for_each(|default| self.parts(default, ALL));
+        default_of(table).into_iter().for_each(|default| self.parts(default, ALL));
         self.found(REFERRED, relation(table), b"", ROWS);
         self.found(REFERRING_ROOTS, relation(table), b"", ROWS);
     }
 
     /// The default partition gets other bounds when another one goes.
     fn default_partition(&mut self, table: Oid) {
-        default_partition(table).into_iter().for_each(|default| self.add(default, ALL));
+        default_of(table).into_iter().for_each(|default| self.add(default, ALL));
     }
 
     /// What a query says of an object.
@@ -569,7 +569,7 @@ fn ask(query: &str, (class, object): Object, name: &[u8]) -> Vec<Oid> {
     found.into_iter().flatten().collect()
 }
 
-fn default_partition(table: Oid) -> Option<Oid> {
+fn default_of(table: Oid) -> Option<Oid> {
     // SAFETY: a catalog look-up.
     Some(unsafe { sys::get_default_partition_oid(table) }).filter(|one| *one != pg_sys::InvalidOid)
 }
@@ -587,9 +587,9 @@ fn owns_type(of: Oid) -> bool {
         .is_some_and(|owner| unsafe { pg_sys::has_privs_of_role(pg_sys::GetUserId(), owner) })
 }
 
-/// Tables at the other end of foreign keys: of all, or of those that have to do with column or constraint `$3`.
+/// Tables at the other end of the foreign keys that have to do with column or constraint `$3`.
 const PARTNERS: &str = "SELECT CASE conrelid WHEN $2 THEN confrelid ELSE conrelid END \
-     FROM pg_constraint f WHERE contype = 'f' AND $2 IN (conrelid, confrelid) AND $1 <> 0 AND ($3 IN ('', conname) \
+     FROM pg_constraint f WHERE contype = 'f' AND $2 IN (conrelid, confrelid) AND $1 <> 0 AND (conname = $3 \
      OR conindid IN (SELECT conindid FROM pg_constraint WHERE conrelid = $2 AND conname = $3 AND conindid <> 0 AND contype <> 'f') \
      OR EXISTS (SELECT FROM pg_attribute WHERE attrelid = $2 AND attname = $3 \
                 AND attnum = ANY (CASE conrelid WHEN $2 THEN conkey ELSE confkey END)))";

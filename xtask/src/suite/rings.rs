@@ -207,7 +207,9 @@ fn of_two_indexes(a: &Arena) -> Result<()> {
         writer(1, &second, &first),
         writer(2, &first, &second),
     ];
-    expect_ends(a, &ring, &["ok", DEADLOCK, "ok", "ok"])
+    expect_ends(a, &ring, &["ok", DEADLOCK, "ok", "ok"])?;
+    // The victim's index is out of use, of which later groups would be warned.
+    a.run(1, &format!("DROP TABLE {first}, {second}")).map(drop)
 }
 
 /// SET LOGGED of node 1 reads the rows of node 2, where somebody `has` the table and then `wants` more. The first session

@@ -8,6 +8,7 @@ use super::other_version::OtherVersion;
 use crate::cluster::Kind;
 use crate::host::{USUAL, client, major};
 use crate::server::{DATABASE, succeed};
+use crate::session::Session;
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ checks!("newer":
     triggers_on_login_that_are_not_committed,
     new_expressions,
     maintainers_reindex,
+    who_logs_in_owns_his_database,
     indexes_with_long_expressions,
     old_and_new_rows_returned,
     virtual_generated_columns,
@@ -235,6 +237,19 @@ fn maintainers_reindex(a: &Arena) -> Result<()> {
     keeper.run("REINDEX INDEX CONCURRENTLY n_kept_v")?;
     a.expect("SELECT indisvalid FROM pg_index WHERE indexrelid = 'n_kept_v'::regclass", "t")?;
     a.run(2, "DROP TABLE n_kept; DROP ROLE n_keeper").map(drop)
+}
+
+/// From 16 on a role's memberships are looked at while it logs in, before its database is known.
+fn who_logs_in_owns_his_database(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE ROLE n_landlord LOGIN")?;
+    a.run(1, "CREATE DATABASE n_let OWNER n_landlord")?;
+    for name in ["psql", "mtm_admin"] {
+        let his = format!("dbname=n_let user=n_landlord application_name={name}");
+        let owner = Session::open(&format!("{} {his}", a.cluster.node(1)?.conninfo()))?;
+        owner.run(&format!("CREATE TABLE public.of_{name}()"))?;
+    }
+    a.run(1, "DROP DATABASE n_let WITH (FORCE)")?;
+    a.run(1, "DROP ROLE n_landlord").map(drop)
 }
 
 /// It ends clients' transactions, not what nodes do for each other.

@@ -344,8 +344,14 @@ pub unsafe fn may_rename_role(role: pg_sys::Oid, user: pg_sys::Oid) -> bool {
 /// Inside a transaction.
 pub unsafe fn may_take_reserved(role: pg_sys::Oid) -> bool {
     let right = pg_sys::Oid::from(pg_sys::ROLE_PG_USE_RESERVED_CONNECTIONS);
-    // SAFETY: the caller's promise; the server asks the same while a client logs in.
-    unsafe { pg_sys::has_privs_of_role(role, right) }
+    // SAFETY: the caller's promise; the server asks the same while a client logs in. A role that is missing has no rights.
+    unsafe {
+        let may = pg_sys::has_privs_of_role(role, right);
+        // The server keeps the memberships of the last role that was asked for. Without a database these lack
+        // pg_database_owner, and nothing can invalidate them yet.
+        pg_sys::has_privs_of_role(pg_sys::InvalidOid, right);
+        may
+    }
 }
 
 /// A link of a list of locks that a process holds.

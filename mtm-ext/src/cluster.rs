@@ -17,20 +17,18 @@ pub fn recv_timeout_us() -> u64 {
 ///
 /// Heard is who said something lately, over whichever connection, whose changes we receive and who
 /// lets us connect: who cannot be received from or told anything would keep every commit waiting.
-/// When both connections are closed, nothing is waited for.
+/// When both connections are closed, nothing is waited for. A stream or link that has ended lately keeps a
+/// peer heard, but does not make it so: one that returns at once would be included, and left out again.
 pub fn heard_until(peer: NodeId) -> Option<mtm_core::Instant> {
     let state = shmem::peer(peer);
     let heard = state.last_heard_us.load(Ordering::Acquire);
-    let streamed = if state.streaming.load(Ordering::Acquire) != 0 {
-        heard
-    } else {
-        state.last_streamed_us.load(Ordering::Acquire)
-    };
-    let linked = if state.link_up.load(Ordering::Acquire) != 0 {
-        heard
-    } else {
-        state.last_linked_us.load(Ordering::Acquire)
-    };
+    let streams = state.streaming.load(Ordering::Acquire) != 0;
+    let link_up = state.link_up.load(Ordering::Acquire) != 0;
+    if !(streams && link_up) && state.unheard.load(Ordering::Acquire) != 0 {
+        return None;
+    }
+    let streamed = if streams { heard } else { state.last_streamed_us.load(Ordering::Acquire) };
+    let linked = if link_up { heard } else { state.last_linked_us.load(Ordering::Acquire) };
     let last = heard.min(streamed).min(linked);
     let until = mtm_core::Instant(last).plus_us(recv_timeout_us());
     (is_open(peer) && last != 0 && proc::now() <= until).then_some(until)

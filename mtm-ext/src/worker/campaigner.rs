@@ -234,6 +234,10 @@ impl Campaigner {
             left_out.iter().filter(|peer| !cluster::is_linked(*peer)).collect(),
         );
         let connected = cluster::connected();
+        for peer in peers.iter() {
+            let unheard = u32::from(!connected.contains(peer));
+            shmem::peer(peer).unheard.store(unheard, Ordering::Release);
+        }
         // Of what release a node is must be known before it counts as heard.
         let prefer = identity::of_protocol(Protocol::THIRD);
         if prefer != self.prefer_members {

@@ -3,6 +3,7 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::cut::stop_at_rest;
 use super::load::{Plan, under_load};
 use crate::server::DATABASE;
 use crate::wait::{promptly, until};
@@ -16,6 +17,7 @@ checks!("failover":
     all_killed_under_load,
     acknowledged_is_seen_after_all_were_killed,
     who_is_online_after_a_restart_stays_so,
+    who_returns_at_once_waits_for_its_stream,
     away_for_long,
     killed_while_it_recovers,
     origin_killed_in_commit,
@@ -438,4 +440,28 @@ fn who_is_online_after_a_restart_stays_so(a: &Arena) -> Result<()> {
     // A node that starts much later than the others does have to recover.
     round().or_else(|_| round()).or_else(|_| round())?;
     all_online(a)
+}
+
+/// What was received before it left must not count: it would be included, and left out again when that is too long ago.
+fn who_returns_at_once_waits_for_its_stream(a: &Arena) -> Result<()> {
+    let long = [("multimaster.heartbeat_recv_timeout", "60s")];
+    let own = Arena::new(a.cluster.another("returns", &long)?);
+    let of_three = |what: &str| own.ask(1, &format!("SELECT {what} FROM mtm.nodes() WHERE id = 3"));
+    let says = |what| until(what, GO_ON_WITHIN, || Ok((of_three(what)? == "t").then_some(())));
+    says("receiver_mode = 'normal'")?;
+    own.cluster.node(3)?.kill()?;
+    go_on_without(&own, 3)?;
+    says("receiver_mode = 'disabled'")?;
+    stop_at_rest(&own, 1, [of_three("receiver_pid")?.parse()?])?;
+    let meanwhile = || {
+        own.cluster.node(3)?.start()?;
+        says("connected")?;
+        own.ask(1, "SELECT connected, gen_members FROM mtm.status()")
+    };
+    let heard = meanwhile();
+    own.cluster.node(1)?.thaw();
+    let heard = heard?;
+    ensure!(heard == "{2},{1,2}", "heard nodes and members without a stream: {heard}");
+    all_online(&own)?;
+    own.cluster.destroy()
 }

@@ -38,6 +38,8 @@ pub struct Peer {
     pub line: AtomicI32,
     /// When our receiver of its stream was last found streaming; monotonic us.
     pub last_streamed_us: AtomicU64,
+    /// 1 while the machine has been told that it is not heard.
+    pub unheard: AtomicU32,
     /// End of its flushed log as it said last.
     pub log_end: AtomicU64,
     /// 1 while our receiver reads every origin's commits from it.

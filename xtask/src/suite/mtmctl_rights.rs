@@ -379,7 +379,7 @@ fn a_view_is_filled_with_what_its_owner_trusts(a: &Arena) -> Result<()> {
         "CREATE ROLE ctl_viewer; CREATE SCHEMA AUTHORIZATION ctl_viewer; SET ROLE ctl_viewer; SET search_path = ctl_viewer;
          CREATE FUNCTION f(varchar) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower($1)';
          CREATE TABLE t(v varchar PRIMARY KEY); INSERT INTO t VALUES ('A'), ('B'); CREATE POLICY p ON t USING (v = 'A' OR session_user <> 'ctl_viewer');
-         ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+         ALTER TABLE t ENABLE ROW LEVEL SECURITY;
          CREATE MATERIALIZED VIEW v AS SELECT f(v) FROM t",
     )?;
     old.owner()?.run(
@@ -389,6 +389,10 @@ fn a_view_is_filled_with_what_its_owner_trusts(a: &Arena) -> Result<()> {
     )?;
     old.server.session(1)?.run("ALTER FUNCTION ctl_viewer.f OWNER TO CURRENT_USER; ALTER FUNCTION own OWNER TO CURRENT_USER")?;
     old.moves(&new, &[], true, &["follows"])?;
+    // Only now: version 16 copies no rows into such a table.
+    for side in [&old, &new] {
+        side.server.session(1)?.run("ALTER TABLE ctl_viewer.t FORCE ROW LEVEL SECURITY")?;
+    }
     old.moves(&new, &["--switch"], true, &["the database has moved"])?;
     let filled = new
         .server

@@ -208,7 +208,12 @@ fn names_that_statements_carry(a: &Arena) -> Result<()> {
     let swap = "BEGIN; ALTER SCHEMA sw_a RENAME TO sw_c; ALTER SCHEMA sw_b RENAME TO sw_a;
                 ALTER SCHEMA sw_c RENAME TO sw_b; COMMIT";
     let cases = [
-        ("REFRESH MATERIALIZED VIEW sw_a.m", swap, "classid = 'pg_namespace'::regclass"),
+        // Only newer minor releases lock the schema for the table that it makes.
+        (
+            "REFRESH MATERIALIZED VIEW sw_a.m",
+            swap,
+            "(classid = 'pg_namespace'::regclass OR relation = 'sw_a.m'::regclass)",
+        ),
         ("SELECT setval('sw_a.s', 1000)", swap, "relation = 'sw_a.s'::regclass"),
         (
             "SET LOCAL ROLE sw_role; CREATE TABLE sw_own.t(id int PRIMARY KEY)",

@@ -66,7 +66,7 @@ impl Trio {
         }
         for (server, extra) in trio.servers.iter().zip(extra) {
             server.configure(&a.cluster.node_settings(server)?)?;
-            server.configure(&owned(extra))?;
+            configure(server, extra)?;
             server.start()?;
             create_database(server)?;
         }
@@ -86,7 +86,7 @@ impl Trio {
 
     fn mend(&self, id: usize, settings: Settings<'_>) -> Result<()> {
         let server = &self.servers[id - 1];
-        server.configure(&owned(settings))?;
+        configure(server, settings)?;
         server.stop()?;
         server.start()
     }
@@ -145,8 +145,17 @@ impl Trio {
     }
 }
 
-fn owned(settings: Settings<'_>) -> Vec<(String, String)> {
-    settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+/// A minor release from before it would not start with this setting.
+const PLUGINS: &str = "output_plugin_libraries";
+
+fn configure(server: &Server, settings: Settings<'_>) -> Result<()> {
+    let mut known = Vec::new();
+    for &(name, value) in settings {
+        if name != PLUGINS || server.configured(PLUGINS)?.is_some() {
+            known.push((name.to_owned(), value.to_owned()));
+        }
+    }
+    server.configure(&known)
 }
 
 fn call(own: &str, peers: &[String]) -> String {
@@ -221,13 +230,16 @@ fn every_wrong_setting_at_once(a: &Arena) -> Result<()> {
             "node 2: max_worker_processes is 8, must be at least 208",
             "node 2: max_wal_senders is 2, must be at least 3",
             "node 2: max_replication_slots is 1, must be at least 3",
-            "node 2: output_plugin_libraries is \"pgoutput\", must list multimaster: \"pgoutput, multimaster\"",
             "node 2: multimaster.referee_connstring is set, must be empty",
             "node 3: shared_preload_libraries is \"auto_explain\", must list multimaster first: \"multimaster, auto_explain\"",
             "node 3: wal_level is \"minimal\"",
             "node 3: max_wal_senders is 0",
         ],
     )?;
+    if trio.servers[1].configured(PLUGINS)?.is_some() {
+        let plugins = "node 2: output_plugin_libraries is \"pgoutput\", must list multimaster: \"pgoutput, multimaster\"";
+        says(&error, &[plugins])?;
+    }
     ensure!(error.hint.contains("restart") && error.hint.contains("again"), "{}", error.hint);
     trio.nothing_left()?;
     trio.mend(1, &[("max_worker_processes", "208")])?;

@@ -12,6 +12,11 @@ use std::time::Duration;
 checks!("lock_extent":
     as_far_below_a_table_as_on_its_own_node,
     also_what_hangs_on_the_table,
+    also_what_the_statement_does_not_name,
+    also_tables_of_other_roles,
+    a_stranger_locks_no_table_by_its_statistics,
+    a_role_that_is_missing_has_no_policies,
+    publications_lock_their_tables,
     a_new_partition_waits_for_what_it_refers_to_first,
     children_are_written_beside_a_change_of_their_parent,
     rows_are_written_beside_a_domain_that_asks_no_more,
@@ -70,7 +75,7 @@ const OF_MORE: [&str; 10] = [
 const LOCKED: &str = "SELECT DISTINCT ON (relname) relname, mode
     FROM pg_locks JOIN pg_class c ON c.oid = relation JOIN pg_stat_activity USING (pid),
         array_position('{ShareUpdateExclusiveLock,ShareLock,ShareRowExclusiveLock,ExclusiveLock,AccessExclusiveLock}', mode) strength
-    WHERE relnamespace = '@'::regnamespace AND relkind IN ('r', 'p', 'S') AND backend_type = 'client backend' AND strength > 0
+    WHERE relnamespace = '@'::regnamespace AND relkind IN ('r', 'p', 'S', 'f', 'v', 'c') AND backend_type = 'client backend' AND strength > 0
     ORDER BY relname, strength DESC";
 
 /// Each change is rolled back.
@@ -118,6 +123,110 @@ fn also_what_hangs_on_the_table(a: &Arena) -> Result<()> {
         "ALTER TABLE @.numbered SET UNLOGGED",
     ];
     lock_the_same(a, "le_hung", &changes)
+}
+
+fn also_what_the_statement_does_not_name(a: &Arena) -> Result<()> {
+    let tables = "CREATE SCHEMA @; CREATE SCHEMA @_other; CREATE ROLE @_role;
+        CREATE TABLE @.numbered(id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, n serial);
+        CREATE POLICY his ON @.numbered TO @_role USING (true);
+        CREATE TABLE @.parent(id int, v int CONSTRAINT positive CHECK (v > 0));
+        CREATE TABLE @.child() INHERITS (@.parent); CREATE TABLE @.grandchild() INHERITS (@.child);
+        CREATE TYPE @.pair AS (a int); ALTER TYPE @.pair OWNER TO @_role;
+        CREATE TYPE @.shape AS (a int); CREATE TABLE @.typed OF @.shape; CREATE TABLE @.heir() INHERITS (@.typed);
+        CREATE TABLE @.tree(id int PRIMARY KEY, up int REFERENCES @.tree) PARTITION BY RANGE (id);
+        CREATE TABLE @.low PARTITION OF @.tree FOR VALUES FROM (0) TO (10);
+        CREATE TABLE @.high PARTITION OF @.tree FOR VALUES FROM (10) TO (30) PARTITION BY RANGE (id);
+        CREATE TABLE @.teens PARTITION OF @.high FOR VALUES FROM (10) TO (20);
+        CREATE TABLE @.events(id int) PARTITION BY LIST (id); CREATE TABLE @.rest PARTITION OF @.events DEFAULT;
+        CREATE TABLE @_other.old PARTITION OF @.events FOR VALUES IN (1);
+        CREATE FOREIGN DATA WRAPPER @; CREATE SERVER @ FOREIGN DATA WRAPPER @;
+        CREATE FOREIGN TABLE @.far(id int) SERVER @";
+    a.run(1, &tables.replace('@', "le_unnamed"))?;
+    let changes = [
+        "ALTER TABLE @.numbered ALTER id TYPE bigint",
+        "ALTER TABLE @.numbered ALTER n TYPE bigint",
+        "ALTER TABLE ONLY @.parent DROP v",
+        "ALTER TABLE ONLY @.parent DROP CONSTRAINT positive",
+        "ALTER TYPE @.shape ADD ATTRIBUTE b int CASCADE",
+        "ALTER TYPE @.shape RENAME ATTRIBUTE a TO b CASCADE",
+        "ALTER TABLE @.high DETACH PARTITION @.teens",
+        "CREATE TABLE @.twenties PARTITION OF @.high FOR VALUES FROM (20) TO (30)",
+        "DROP SCHEMA @_other CASCADE",
+        "CREATE FOREIGN TABLE @.cold PARTITION OF @.events FOR VALUES IN (2) SERVER @",
+        "CREATE FOREIGN TABLE @.cold() INHERITS (@.parent) SERVER @",
+        "DROP SERVER @ CASCADE",
+        "DROP FOREIGN DATA WRAPPER @ CASCADE",
+        "DROP OWNED BY @_role",
+        "REASSIGN OWNED BY @_role TO CURRENT_USER",
+        "CREATE CONSTRAINT TRIGGER same AFTER UPDATE ON @.numbered FROM @.parent
+         FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+    ];
+    lock_the_same(a, "le_unnamed", &changes)
+}
+
+/// The server asks for the right to what the statement names, and for none to what changes with it.
+fn also_tables_of_other_roles(a: &Arena) -> Result<()> {
+    let tables = "CREATE ROLE @_role; CREATE SCHEMA @; GRANT ALL ON SCHEMA @ TO @_role;
+        CREATE TABLE @.users(id int PRIMARY KEY); GRANT REFERENCES ON @.users TO @_role;
+        SET ROLE @_role;
+        CREATE TABLE @.orders(id int PRIMARY KEY, owner int CONSTRAINT of_user REFERENCES @.users);
+        CREATE DOMAIN @.amount int; CREATE FUNCTION @.zero() RETURNS int RETURN 0;
+        RESET ROLE;
+        CREATE TABLE @.bills(of_order int REFERENCES @.orders, sum @.amount DEFAULT @.zero());
+        GRANT TRUNCATE ON @.bills TO @_role";
+    a.run(1, &tables.replace('@', "le_others"))?;
+    let changes = [
+        "ALTER TABLE @.orders DROP CONSTRAINT of_user",
+        "ALTER TABLE @.orders ALTER owner TYPE bigint",
+        "ALTER TABLE @.orders ALTER id TYPE bigint",
+        "ALTER TABLE @.orders DROP owner",
+        "ALTER TABLE @.orders DROP id CASCADE",
+        "ALTER TABLE @.orders DROP CONSTRAINT orders_pkey CASCADE",
+        "ALTER TABLE @.orders DROP CONSTRAINT IF EXISTS bills_of_order_fkey, DROP IF EXISTS of_user",
+        "DROP TABLE @.orders CASCADE",
+        "RESET ROLE; REVOKE ALL ON @.users, @.bills FROM @_role; SET LOCAL ROLE @_role; DROP OWNED BY @_role CASCADE",
+        "TRUNCATE @.orders CASCADE",
+        "DROP FUNCTION @.zero CASCADE",
+        "ALTER DOMAIN @.amount SET NOT NULL",
+    ];
+    lock_the_same(a, "le_others", &changes.map(|change| format!("SET LOCAL ROLE @_role; {change}")))
+}
+
+/// He could keep that lock for as long as he has the statement wait for a table of his own.
+fn a_stranger_locks_no_table_by_its_statistics(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE le_studied(a int, b int); CREATE STATISTICS le_study ON a, b FROM le_studied;
+         CREATE ROLE le_stranger",
+    )?;
+    let _user = writer(a, 2, "ANALYZE le_studied")?;
+    let stranger = a.on(1)?;
+    stranger.run("SET ROLE le_stranger; SET lock_timeout = '2s'")?;
+    let error = stranger.refused("DROP STATISTICS le_study")?;
+    ensure!(error.state == "42501", "{error}");
+    Ok(())
+}
+
+fn a_role_that_is_missing_has_no_policies(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE le_open(); CREATE POLICY everybody ON le_open USING (true)")?;
+    let _user = writer(a, 2, "TABLE le_open")?;
+    let error = a.on(1)?.refused("SET lock_timeout = '2s'; DROP OWNED BY le_nobody")?;
+    ensure!(error.state == "42704", "{error}");
+    Ok(())
+}
+
+fn publications_lock_their_tables(a: &Arena) -> Result<()> {
+    families(a, "le_published")?;
+    a.run(1, "CREATE TABLE le_published.old(); CREATE PUBLICATION le_published FOR TABLE le_published.old")?;
+    let changes = [
+        "CREATE PUBLICATION new FOR TABLE @.parted, @.inherited, TABLES IN SCHEMA @_other",
+        "ALTER PUBLICATION @ ADD TABLE ONLY @.inherited",
+        "ALTER PUBLICATION @ DROP TABLE @.old",
+        "ALTER PUBLICATION @ SET TABLE @.leaf",
+        "ALTER PUBLICATION @ SET TABLES IN SCHEMA @_other",
+    ];
+    lock_the_same(a, "le_published", &changes)?;
+    a.run(1, "DROP PUBLICATION le_published").map(drop)
 }
 
 /// Meanwhile it keeps nobody from the tables that refer to it, also if their keys are older.

@@ -23,19 +23,28 @@ macro_rules! losing {
        ) next WHERE is_whole) \
      SELECT DISTINCT found FROM gone, LATERAL ( \
        SELECT object AS found WHERE class = 'pg_class'::regclass \
+       UNION ALL SELECT unnest(ARRAY[partrelid, partdefid]) FROM pg_inherits JOIN pg_partitioned_table ON partrelid = inhparent \
+        WHERE inhrelid = object AND class = 'pg_class'::regclass AND is_whole \
        UNION ALL SELECT indrelid FROM pg_index WHERE indexrelid = object AND class = 'pg_class'::regclass \
        UNION ALL SELECT conrelid FROM pg_constraint WHERE oid = object AND class = 'pg_constraint'::regclass \
        UNION ALL SELECT tgrelid FROM pg_trigger WHERE oid = object AND class = 'pg_trigger'::regclass \
        UNION ALL SELECT adrelid FROM pg_attrdef WHERE oid = object AND class = 'pg_attrdef'::regclass \
        UNION ALL SELECT ev_class FROM pg_rewrite WHERE oid = object AND class = 'pg_rewrite'::regclass \
        UNION ALL SELECT polrelid FROM pg_policy WHERE oid = object AND class = 'pg_policy'::regclass \
-     ) tables WHERE found <> 0")
+     ) tables WHERE found <> 0 ORDER BY 1")
     };
 }
 
 /// The tables that a DROP of object `$2` of catalog `$1` is about, all or (`$3`) only those that it would
 /// take with it without CASCADE.
 pub(super) const DROPPED_WITH: &str = losing!("SELECT $1, $2, true", "deptype <> 'n' OR $3 = ''");
+
+/// The same for what role `$2` owns in this database, if this user has its rights.
+pub(super) const DROPPED_WITH_OWNED: &str = losing!(
+    "SELECT classid, objid, true FROM pg_shdepend JOIN pg_database d ON d.oid = dbid \
+      WHERE refclassid = $1 AND refobjid = $2 AND deptype = 'o' AND pg_has_role($2, 'USAGE') AND datname = current_database()",
+    "deptype <> 'n' OR $3 = ''"
+);
 
 /// The same for column `$3` of table `$2`, with CASCADE.
 pub(super) const DROPPED_WITH_COLUMN: &str = losing!(
@@ -48,6 +57,10 @@ pub(super) const DROPPED_WITH_COLUMN: &str = losing!(
 pub(super) const SEQUENCES: &str = "SELECT seqrelid FROM pg_depend JOIN pg_sequence ON seqrelid = objid \
      JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid \
      WHERE classid = $1 AND refclassid = $1 AND refobjid = $2 AND $3 IN ('', attname)";
+
+/// That of identity column `$3` alone.
+pub(super) const IDENTITY: &str = "SELECT objid FROM pg_depend JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid \
+     WHERE classid = $1 AND refclassid = $1 AND refobjid = $2 AND attname = $3 AND deptype = 'i' AND attidentity <> ''";
 
 /// The table of statistics object `$2`.
 pub(super) const ANALYZED: &str = "SELECT stxrelid FROM pg_statistic_ext \
@@ -63,9 +76,14 @@ pub(super) const TYPED: &str = "SELECT t.oid FROM pg_class t JOIN pg_class c ON 
      WHERE $3 = '' AND $1 = 'pg_class'::regclass AND c.oid = $2 AND c.reltype <> 0";
 
 /// What a role owns in this database.
-pub(super) const OWNED: &str = "SELECT objid FROM pg_shdepend JOIN pg_database d ON d.oid = dbid \
+pub(super) const OWNED: &str = "SELECT coalesce(typrelid, objid) FROM pg_shdepend JOIN pg_database d ON d.oid = dbid \
+     LEFT JOIN pg_type t ON t.oid = objid AND classid = 'pg_type'::regclass \
      WHERE refclassid = $1 AND refobjid = $2 AND $3 = '' AND deptype = 'o' AND pg_has_role($2, 'USAGE') \
-     AND datname = current_database() AND classid = 'pg_class'::regclass";
+     AND datname = current_database() AND (classid = 'pg_class'::regclass OR typrelid <> 0)";
+
+/// The tables with a policy for that role alone, which goes with what it owns.
+pub(super) const WITH_POLICIES: &str = "SELECT polrelid FROM pg_policy \
+     WHERE $1 = 'pg_authid'::regclass AND polroles = ARRAY[$2] AND $3 = '' AND pg_has_role($2, 'USAGE')";
 
 /// Tables and materialized views with a column of this type or domain, or of one that contains it: those that are there
 /// now, whatever the transaction's snapshot shows.
@@ -139,6 +157,12 @@ pub(super) unsafe fn named(kind: ObjectType::Type, object: *mut pg_sys::Node) ->
                     whole(pg_sys::ExtensionRelationId, found)
                 }
             }
+            ObjectType::OBJECT_ACCESS_METHOD
+            | ObjectType::OBJECT_FDW
+            | ObjectType::OBJECT_FOREIGN_SERVER
+            | ObjectType::OBJECT_LANGUAGE
+            | ObjectType::OBJECT_PUBLICATION => temporary_dependencies::found(kind, object)
+                .map(|found| (found.classId, found.objectId)),
             _ => temporary_dependencies::named(kind, object)
                 .map(|found| (found.classId, found.objectId)),
         }

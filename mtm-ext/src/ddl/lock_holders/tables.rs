@@ -2,9 +2,11 @@
 
 mod altered;
 mod maintained;
+mod published;
 mod recursion;
 
 use super::dependents::{self, Object, relation};
+use super::targets::Target;
 use super::views;
 use crate::ddl::{maintenance, owned_objects};
 use crate::pg::encoding::SqlText;
@@ -32,8 +34,8 @@ const CHANGES: i32 = pg_sys::ShareUpdateExclusiveLock.cast_signed();
 pub(super) struct Table {
     pub(super) oid: Oid,
     pub(super) mode: i32,
-    /// The user may have others wait for it. Whether he may drop what somebody else's table depends on, the server has
-    /// not said yet.
+    /// The user may have others wait for it: the server would lock it for him, whoever owns it. Not so if he may lack the
+    /// right to the statement.
     pub(super) may_lock: bool,
 }
 
@@ -61,14 +63,20 @@ impl Tables {
         unsafe {
             match tag(stmt) {
                 NodeTag::T_AlterTableStmt => tables.altered(&*stmt.cast()),
-                NodeTag::T_CreateStmt => tables.created(&*stmt.cast()),
+                NodeTag::T_CreateStmt | NodeTag::T_CreateForeignTableStmt => {
+                    tables.created(&*stmt.cast())
+                }
                 NodeTag::T_DropStmt => tables.dropped(&*stmt.cast()),
                 NodeTag::T_DropOwnedStmt => {
-                    tables.owned((*stmt.cast::<pg_sys::DropOwnedStmt>()).roles);
+                    let drop = &*stmt.cast::<pg_sys::DropOwnedStmt>();
+                    let reach = dependents::reach(drop.behavior).as_bytes();
+                    tables.of_roles(dependents::DROPPED_WITH_OWNED, drop.roles, reach);
+                    tables.of_roles(dependents::WITH_POLICIES, drop.roles, b"");
                     (tables.wholes, tables.drops) = (owned_objects::property(stmt), true);
                 }
                 NodeTag::T_ReassignOwnedStmt => {
-                    tables.owned((*stmt.cast::<pg_sys::ReassignOwnedStmt>()).roles);
+                    let roles = (*stmt.cast::<pg_sys::ReassignOwnedStmt>()).roles;
+                    tables.of_roles(dependents::OWNED, roles, b"");
                 }
                 NodeTag::T_AlterDomainStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterDomainStmt>();
@@ -88,6 +96,10 @@ impl Tables {
                 }
                 NodeTag::T_CommentStmt | NodeTag::T_SecLabelStmt => tables.annotated(stmt),
                 NodeTag::T_CreateStatsStmt => tables.analyzed(&*stmt.cast()),
+                NodeTag::T_CreatePublicationStmt => {
+                    tables.published((*stmt.cast::<pg_sys::CreatePublicationStmt>()).pubobjects);
+                }
+                NodeTag::T_AlterPublicationStmt => tables.republished(&*stmt.cast()),
                 NodeTag::T_LockStmt => tables.locked(&*stmt.cast()),
                 NodeTag::T_IndexStmt => {
                     let index = &*stmt.cast::<pg_sys::IndexStmt>();
@@ -102,7 +114,6 @@ impl Tables {
                     let recursion =
                         if trigger.row { Recursion::Partitions } else { Recursion::None };
                     tables.named(trigger.relation, recursion, ROWS, pg_sys::ACL_TRIGGER);
-                    tables.named(trigger.constrrel, Recursion::None, ROWS, pg_sys::ACL_TRIGGER);
                 }
                 NodeTag::T_ViewStmt if (*stmt.cast::<pg_sys::ViewStmt>()).replace => {
                     tables.only((*stmt.cast::<pg_sys::ViewStmt>()).view, ALL);
@@ -121,7 +132,7 @@ impl Tables {
                     let table = tables.named(rename.relation, Recursion::of_rename(rename), ALL, 0);
                     tables.composite(rename.renameType, rename.object);
                     if rename.renameType == ObjectType::OBJECT_ATTRIBUTE {
-                        tables.found(dependents::TYPED, relation(table), b"", ALL);
+                        tables.typed(table);
                     }
                     if rename.renameType == ObjectType::OBJECT_SCHEMA {
                         let schema = pg_sys::get_namespace_oid(rename.subname, true);
@@ -389,8 +400,13 @@ impl Tables {
                         self.dropped_relation(object.1);
                     }
                     let reach = dependents::reach(drop.behavior).as_bytes();
-                    self.found(dependents::DROPPED_WITH, object, reach, ALL);
-                    if drop.removeType == ObjectType::OBJECT_STATISTIC_EXT {
+                    let losers = ask(dependents::DROPPED_WITH, object, reach);
+                    let is_own = is_relation || Target::object(object).is_some();
+                    match is_own {
+                        true => self.reached(losers, ALL),
+                        false => self.at_stake(losers, |table| may_drop(table)),
+                    }
+                    if is_own && drop.removeType == ObjectType::OBJECT_STATISTIC_EXT {
                         self.found(dependents::ANALYZED, object, b"", CHANGES);
                     }
                 }
@@ -440,7 +456,7 @@ impl Tables {
     /// The same of a type that was found, if it is this user's.
     fn with_columns_of(&mut self, of: Oid, mode: i32) {
         if owns_type(of) {
-            self.of_any_owner(dependents::with_columns_of(of), mode);
+            self.reached(dependents::with_columns_of(of), mode);
         }
     }
 
@@ -452,16 +468,19 @@ impl Tables {
         }
     }
 
-    /// What these roles own.
+    /// What a query says of these roles.
     ///
     /// # Safety
     /// A list of the parser's names of roles.
-    unsafe fn owned(&mut self, roles: *mut pg_sys::List) {
+    unsafe fn of_roles(&mut self, query: &str, roles: *mut pg_sys::List, word: &[u8]) {
         // SAFETY: the caller's promise.
         unsafe {
             for role in elements::<pg_sys::RoleSpec>(roles) {
                 let role = pg_sys::get_rolespec_oid(role, true);
-                self.found(dependents::OWNED, (pg_sys::AuthIdRelationId, role), b"", ALL);
+                // To a policy that number means everybody.
+                if role != pg_sys::InvalidOid {
+                    self.found(query, (pg_sys::AuthIdRelationId, role), word, ALL);
+                }
             }
         }
     }
@@ -475,12 +494,16 @@ impl Tables {
         }
         let mut next = 0;
         while truncate.behavior == pg_sys::DropBehavior::DROP_CASCADE && next < self.all.len() {
-            self.with_partitions(ask(REFERRING, relation(self.all[next].oid), b""), ALL);
+            let referring = with_partitions(ask(REFERRING, relation(self.all[next].oid), b""));
+            // SAFETY: a table that is there.
+            self.at_stake(referring, |table| unsafe { is_allowed(table, pg_sys::ACL_TRUNCATE) });
             next += 1;
         }
         if truncate.restart_seqs {
             for table in self.all.clone() {
-                self.found(dependents::SEQUENCES, relation(table.oid), b"", ALL);
+                let sequences = ask(dependents::SEQUENCES, relation(table.oid), b"");
+                // SAFETY: a sequence that is there.
+                self.at_stake(sequences, |one| unsafe { is_allowed(one, 0) });
             }
         }
     }
@@ -522,7 +545,7 @@ impl Tables {
     /// it takes part in the table's foreign keys.
     fn parent_of_new_partition(&mut self, table: Oid) {
         default_of(table).into_iter().for_each(|default| self.parts(default, ALL));
-        self.found(REFERRED, relation(table), b"", ROWS);
+        self.reached(with_partitions(ask(REFERRED, relation(table), b"")), ROWS);
         self.found(REFERRING_ROOTS, relation(table), b"", ROWS);
     }
 
@@ -531,27 +554,36 @@ impl Tables {
         default_of(table).into_iter().for_each(|default| self.add(default, ALL));
     }
 
-    /// What a query says of an object.
+    /// The tables that were made OF a composite type, and their children.
+    fn typed(&mut self, of: Oid) {
+        self.reached(inheritance::with_children(ask(dependents::TYPED, relation(of), b"")), ALL);
+    }
+
+    /// What a query says of an object that this user may change.
     fn found(&mut self, query: &str, object: Object, name: &[u8], mode: i32) {
-        self.of_any_owner(ask(query, object, name), mode);
+        self.reached(ask(query, object, name), mode);
     }
 
-    /// Tables at the other end of foreign keys, whose triggers are on each partition.
-    fn with_partitions(&mut self, tables: Vec<Oid>, mode: i32) {
-        let below = |table| match Recursion::Partitions.goes_below(table) {
-            true => inheritance::with_attached(table),
-            false => vec![table],
-        };
-        self.of_any_owner(tables.into_iter().flat_map(below).collect(), mode);
+    /// Tables that the server locks for a statement which this user may give, whoever owns them.
+    fn reached(&mut self, tables: Vec<Oid>, mode: i32) {
+        tables.into_iter().for_each(|table| self.add(table, mode));
     }
 
-    fn of_any_owner(&mut self, tables: Vec<Oid>, mode: i32) {
+    /// Tables that are dropped or emptied if the server lets the user. For those that he `may` not, nobody is kept waiting.
+    fn at_stake(&mut self, tables: Vec<Oid>, may: impl Fn(Oid) -> bool) {
         for oid in tables {
-            // SAFETY: inside a transaction; the table exists.
-            let may_lock = exists(oid) && unsafe { may_drop(oid) };
-            self.merge(Table { oid, mode, may_lock });
+            self.merge(Table { oid, mode: ALL, may_lock: exists(oid) && may(oid) });
         }
     }
+}
+
+/// Tables at the other end of foreign keys, whose triggers are on each partition.
+fn with_partitions(tables: Vec<Oid>) -> Vec<Oid> {
+    let below = |table| match Recursion::Partitions.goes_below(table) {
+        true => inheritance::with_attached(table),
+        false => vec![table],
+    };
+    tables.into_iter().flat_map(below).collect()
 }
 
 /// The tables that a query finds for an object.
@@ -586,13 +618,6 @@ fn owns_type(of: Oid) -> bool {
     crate::pg::rights::owner_of_type(of)
         .is_some_and(|owner| unsafe { pg_sys::has_privs_of_role(pg_sys::GetUserId(), owner) })
 }
-
-/// Tables at the other end of the foreign keys that have to do with column or constraint `$3`.
-const PARTNERS: &str = "SELECT CASE conrelid WHEN $2 THEN confrelid ELSE conrelid END \
-     FROM pg_constraint f WHERE contype = 'f' AND $2 IN (conrelid, confrelid) AND $1 <> 0 AND (conname = $3 \
-     OR conindid IN (SELECT conindid FROM pg_constraint WHERE conrelid = $2 AND conname = $3 AND conindid <> 0 AND contype <> 'f') \
-     OR EXISTS (SELECT FROM pg_attribute WHERE attrelid = $2 AND attname = $3 \
-                AND attnum = ANY (CASE conrelid WHEN $2 THEN conkey ELSE confkey END)))";
 
 /// Also of a partition that is being detached.
 const PARENTS: &str =

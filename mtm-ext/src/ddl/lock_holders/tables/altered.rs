@@ -3,11 +3,28 @@
 use super::dependents::{self, relation};
 use super::recursion::Recursion;
 use super::{
-    ALL, CHANGES, INDEX, PARTNERS, REFERRED, REFERRING, REFERRING_ROOTS, ROWS, Tables, ask,
-    is_known_elsewhere,
+    ALL, CHANGES, INDEX, REFERRED, REFERRING, REFERRING_ROOTS, ROWS, Tables, ask,
+    is_known_elsewhere, with_partitions,
 };
+use crate::pg::inheritance;
 use crate::pg::parse::{bytes, elements, look_up};
 use pgrx::pg_sys::{self, AlterTableType, ObjectType, Oid};
+
+/// The table to which foreign key `$3` of table `$2` refers.
+const REFERRED_BY_KEY: &str = "SELECT confrelid FROM pg_constraint \
+     WHERE contype = 'f' AND conrelid = $2 AND conname = $3 AND $1 <> 0";
+
+/// Those that refer to its unique constraint `$3`.
+const REFERRING_TO_KEY: &str = "SELECT f.conrelid FROM pg_constraint f JOIN pg_constraint u USING (conindid) \
+     WHERE f.contype = 'f' AND u.contype <> 'f' AND u.conrelid = $2 AND u.conname = $3 AND $1 <> 0";
+
+/// Those to which its column `$3` refers.
+const REFERRED_BY_COLUMN: &str = "SELECT confrelid FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid \
+     WHERE contype = 'f' AND conrelid = $2 AND attname = $3 AND attnum = ANY (conkey) AND $1 <> 0";
+
+/// Those that refer to that column.
+const REFERRING_TO_COLUMN: &str = "SELECT conrelid FROM pg_constraint JOIN pg_attribute ON attrelid = confrelid \
+     WHERE contype = 'f' AND confrelid = $2 AND attname = $3 AND attnum = ANY (confkey) AND $1 <> 0";
 
 impl Tables {
     /// # Safety
@@ -26,10 +43,15 @@ impl Tables {
                 self.table_of_index(table);
             }
             if alter.objtype == ObjectType::OBJECT_TYPE {
-                self.found(dependents::TYPED, relation(table), b"", ALL);
+                self.typed(table);
             }
             for command in commands {
                 self.command(table, &*command);
+                // With ONLY its children keep as their own what it drops.
+                let drops = [AlterTableType::AT_DropColumn, AlterTableType::AT_DropConstraint];
+                if drops.contains(&(*command).subtype) {
+                    inheritance::children(table).iter().for_each(|child| self.add(child.oid, ALL));
+                }
             }
         }
     }
@@ -61,6 +83,8 @@ impl Tables {
         // SAFETY: the caller's promise: each kind of command comes with its own node.
         unsafe {
             let (whole, name) = (relation(table), bytes(command.name));
+            let cascades = command.behavior == pg_sys::DropBehavior::DROP_CASCADE;
+            let partners = |query| with_partitions(ask(query, whole, &name));
             if matches!(
                 command.subtype,
                 AlterTableType::AT_AddColumn | AlterTableType::AT_AlterColumnType
@@ -80,14 +104,22 @@ impl Tables {
                 }
                 AlterTableType::AT_AddInherit => _ = self.own(look_up(command.def.cast()), CHANGES),
                 AlterTableType::AT_DropColumn => {
-                    self.found(PARTNERS, whole, &name, ALL);
-                    if command.behavior == pg_sys::DropBehavior::DROP_CASCADE {
+                    self.reached(partners(REFERRED_BY_COLUMN), ALL);
+                    if cascades {
                         self.found(dependents::DROPPED_WITH_COLUMN, whole, &name, ALL);
                     }
                     self.found(dependents::SEQUENCES, whole, &name, ALL);
                 }
-                AlterTableType::AT_AlterColumnType | AlterTableType::AT_DropConstraint => {
-                    self.with_partitions(ask(PARTNERS, whole, &name), ALL);
+                AlterTableType::AT_AlterColumnType => {
+                    self.found(dependents::IDENTITY, whole, &name, ROWS);
+                    self.reached(partners(REFERRED_BY_COLUMN), ALL);
+                    self.reached(partners(REFERRING_TO_COLUMN), ALL);
+                }
+                AlterTableType::AT_DropConstraint => {
+                    self.reached(partners(REFERRED_BY_KEY), ALL);
+                    if cascades {
+                        self.reached(partners(REFERRING_TO_KEY), ALL);
+                    }
                 }
                 AlterTableType::AT_SetIdentity => {
                     self.found(dependents::SEQUENCES, whole, &name, ROWS)
@@ -113,7 +145,7 @@ impl Tables {
         // A foreign key that the parent has, too, loses its triggers there.
         let [mut common, of_parent] = [part, table].map(|one| ask(REFERRED, relation(one), b""));
         common.retain(|one| of_parent.contains(one));
-        self.of_any_owner(common, ALL);
+        self.reached(with_partitions(common), ALL);
     }
 
     /// # Safety
@@ -130,7 +162,7 @@ impl Tables {
                 self.named(part.name, Recursion::Partitions, ALL, 0);
                 self.default_partition(table);
                 self.found(REFERRING_ROOTS, relation(table), b"", ALL);
-                self.found(REFERRED, relation(table), b"", ROWS);
+                self.reached(with_partitions(ask(REFERRED, relation(table), b"")), ROWS);
             }
         }
     }

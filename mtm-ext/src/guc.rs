@@ -47,6 +47,8 @@ pub static ADVISORY_LOCKS: GucSetting<bool> = GucSetting::<bool>::new(true);
 pub static NOTIFY_ALL_NODES: GucSetting<bool> = GucSetting::<bool>::new(true);
 /// Large objects that are made are on all nodes (specs/adr/0308).
 pub static LARGE_OBJECTS: GucSetting<bool> = GucSetting::<bool>::new(true);
+/// Statements that say UNLOGGED make logged relations.
+pub static UNLOGGED_AS_LOGGED: GucSetting<bool> = GucSetting::<bool>::new(false);
 /// End sessions that ask something when this node has left the cluster.
 pub static BREAK_CONNECTION: GucSetting<bool> = GucSetting::<bool>::new(false);
 /// Cluster-wide growing sequence values.
@@ -328,6 +330,12 @@ pub fn init() {
             c"Large objects that are created from now on are on all nodes.",
             &LARGE_OBJECTS,
             GucContext::Suset,
+        ),
+        (
+            c"multimaster.unlogged_as_logged",
+            c"Statements that say UNLOGGED make logged tables, whose rows all nodes have.",
+            &UNLOGGED_AS_LOGGED,
+            GucContext::Userset,
         ),
         (
             c"multimaster.break_connection",

@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 31] = [
+const ON_NEWEST: [&str; 32] = [
     "receiver_terminated_within",
     "last_values::",
     "commit::",
@@ -75,6 +75,7 @@ const ON_NEWEST: [&str; 31] = [
     "row_orders::",
     "awaited_rows::",
     "lock_extent::",
+    "unlogged_as_logged::",
     "object_waits::",
     "dependency_waits::",
     "exclusions::",

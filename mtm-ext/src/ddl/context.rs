@@ -2,7 +2,7 @@
 
 use super::impersonation::{self, Login};
 use super::settings::{Setting, always_travels, travels};
-use super::tablespace;
+use super::{tablespace, unlogged_as_logged};
 use crate::pg::catalog::role_name;
 use crate::pg::parse::{bytes, c_text};
 use crate::pg::{bgworker, compat, placeholders, rights, role_settings, session, xact};
@@ -140,6 +140,7 @@ fn settings_for(setter: pg_sys::Oid) -> Vec<(Vec<u8>, Vec<u8>)> {
             taken.push((name_text.to_bytes().to_vec(), value));
         }
     }
+    taken.extend(unlogged_as_logged::take_along());
     taken
 }
 
@@ -353,6 +354,7 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
         ensure(name, if places { tablespace::default_or_none(value, current) } else { value });
     }
     set(b"check_function_bodies", b"off");
+    unlogged_as_logged::take_over(&s.settings);
     let fires = whole && !s.settings.iter().any(|(name, _)| name == REPLICATION_ROLE);
     ensure(REPLICATION_ROLE, if fires { b"origin" } else { b"replica" });
     // A schema change has it only for SET role FROM CURRENT.

@@ -120,6 +120,7 @@ mod trusted_constraints;
 mod two_phase_statements;
 mod unannounced;
 mod unlogged;
+mod unlogged_as_logged;
 mod utility_hook;
 pub(crate) mod watched;
 mod writes_in_rewrites;

@@ -39,6 +39,7 @@ pub(super) unsafe fn check_meaning(stmt: *mut pg_sys::Node, text: &[u8]) {
             }
             _ => (*raw).stmt,
         };
+        super::unlogged_as_logged::adapt(read);
         pg_sys::equal(read.cast(), stmt.cast())
     };
     if !same {

@@ -14,7 +14,7 @@ use crate::rows::{self, query_as_user};
 use crate::transaction::{peer_sessions, statement_hooks};
 use mtm_core::NodeId;
 use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
-use pgrx::{PgSqlErrorCode, ereport, pg_sys};
+use pgrx::{PgLogLevel, PgSqlErrorCode, pg_sys};
 use std::cell::{Cell, RefCell};
 
 /// Bytes of rows that travel at a time.
@@ -31,12 +31,14 @@ pub(super) fn tell(relations: &[pg_sys::Oid]) {
     if let Some(table) = relations.iter().copied().find(|relation| is_new(*relation)) {
         TOLD.set(true);
         let name = sqlrun::relation_name(table);
-        ereport!(
-            NOTICE,
+        report::say(
+            PgLogLevel::NOTICE,
             PgSqlErrorCode::ERRCODE_SUCCESSFUL_COMPLETION,
             format!(
                 "rows of unlogged table \"{name}\" are only on the node where they are written"
-            )
+            ),
+            "",
+            "If all nodes need them, use ALTER TABLE ... SET LOGGED, or turn on \"multimaster.unlogged_as_logged\" for new tables.",
         );
     }
 }

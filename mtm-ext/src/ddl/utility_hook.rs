@@ -7,6 +7,7 @@ use super::{
     announcement, applying, capture, changed_objects, classify, concurrently, create_table_as,
     enums, generated_names, import_foreign_schema, lock_holders, object_access, partition_bounds,
     redirected_calls, session, sets, shared_objects, side_effects, touched_relations, unannounced,
+    unlogged_as_logged,
 };
 use crate::guc::guesses;
 use crate::pg::parse::{strings, tag};
@@ -181,6 +182,8 @@ unsafe extern "C-unwind" fn before(
     // SAFETY: the server's argument.
     unsafe { lock_holders::lock_shared((*pstmt).utilityStmt) };
     if !origin && !applying {
+        // SAFETY: the server's argument.
+        let pstmt = unsafe { unlogged_as_logged::statement(pstmt) };
         // SAFETY: the server's arguments.
         let number = unsafe { watch_unsent(pstmt, query, derived, imported) };
         // SAFETY: the server's arguments.
@@ -239,6 +242,8 @@ unsafe extern "C-unwind" fn before(
     // SAFETY: the server's arguments.
     let listed = if lists { unsafe { sets::granted(pstmt, query) } } else { None };
     let (pstmt, query) = listed.unwrap_or((pstmt, query));
+    // SAFETY: the server's argument, or one that was read anew in its place.
+    let pstmt = unsafe { unlogged_as_logged::statement(pstmt) };
     // SAFETY: the server's arguments.
     let look = || unsafe { look(pstmt, query, origin && !derived, imported, part && !imported) };
     // SAFETY: the server's arguments.

@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// So many changed lines are allowed; `CONTRIBUTING.md` explains them.
-const ALLOWED: usize = 37;
+const ALLOWED: usize = 46;
 /// And so many in tests with rows that nodes refuse on purpose.
 const OF_REFUSALS: [(&str, usize); 3] =
     [("attribute_version", 101), ("rowtypes_alter", 22), ("foreign_key", 11)];

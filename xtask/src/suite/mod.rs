@@ -164,6 +164,7 @@ mod tripwire;
 mod twophase;
 mod unique_builds;
 mod unlogged;
+mod unlogged_as_logged;
 mod unsent_writes;
 mod upgrade;
 mod upsert_moments;
@@ -252,6 +253,7 @@ const GROUPS: &[&[Check]] = &[
     catalogs::CHECKS,
     temporary_names::CHECKS,
     unlogged::CHECKS,
+    unlogged_as_logged::CHECKS,
     encodings::CHECKS,
     wraparound::CHECKS,
     identities::CHECKS,

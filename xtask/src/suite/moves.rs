@@ -198,7 +198,11 @@ fn whoever_gives_up_leaves_nothing_behind(a: &Arena) -> Result<()> {
          (SELECT relreplident FROM pg_class WHERE oid = 'shop.tally'::regclass), to_regnamespace('mtm_move') IS NULL";
     ensure!(flat(&old.run(left)?) == "0,0,d,t", "a refused move has changed something");
 
+    let as_logged = format!("ALTER DATABASE {DATABASE} SET multimaster.unlogged_as_logged = on");
+    new.session(1)?.run(&as_logged)?;
     mover.succeeds(&["--leave-behind"], "follows")?;
+    let cache = "SELECT relpersistence FROM pg_class WHERE oid = 'shop.cache'::regclass";
+    Arena::new(new.clone()).expect(cache, "u")?;
     ensure!(flat(&old.run(left)?) == "1,1,f,f", "a move that is not there");
     mover.succeeds(&["--cancel"], "nothing of the move is left")?;
     ensure!(flat(&old.run(left)?) == "0,0,d,t", "left: {}", flat(&old.run(left)?));

@@ -286,6 +286,10 @@ fn with_a_node_lost(a: &Arena) -> Result<()> {
     })?;
     let error = own.on(1)?.refused("ALTER EXTENSION multimaster UPDATE")?;
     ensure!(error.hint.contains("mtm.drop_node()"), "{error}: {}", error.hint);
+    let error = own
+        .on(1)?
+        .refused("SET multimaster.unlogged_as_logged = on; CREATE UNLOGGED TABLE u_new()")?;
+    ensure!(error.state == "55000", "{error}");
     for id in [1, 2] {
         own.cluster
             .node(id)?

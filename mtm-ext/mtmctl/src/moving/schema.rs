@@ -63,6 +63,10 @@ pub(super) const MISPLACED: &str = "SELECT format('mtm.%I', c.relname) \
 const OTHER_LABELS: &str =
     "SELECT EXISTS (SELECT FROM pg_seclabel WHERE provider <> 'multimaster')";
 
+/// Unlogged tables stay so: their rows are not moved, and would be missed.
+const AS_THEY_ARE: &str = "SELECT pg_catalog.set_config(name, 'off', true) FROM pg_catalog.pg_settings \
+     WHERE name OPERATOR(pg_catalog.=) 'multimaster.unlogged_as_logged';";
+
 /// Brings roles and schema in one transaction.
 pub(super) fn load(sides: &Sides) -> Result<()> {
     let step = Step::begin("bringing roles and schema");
@@ -124,8 +128,9 @@ fn load_with(sides: &Sides, programs: &Path) -> Result<()> {
     }
     drop(looks);
     let number = identity::shared_with(&sides.old)?;
-    let all =
-        format!("BEGIN;\n{first}\n{roles}\n{dump}\n{later}\n{MARK} {number} {PRIVATE}\nCOMMIT;\n");
+    let all = format!(
+        "BEGIN;\n{first}\n{AS_THEY_ARE}\n{roles}\n{dump}\n{later}\n{MARK} {number} {PRIVATE}\nCOMMIT;\n"
+    );
     sides
         .new
         .ask_unseen(&all)

@@ -141,6 +141,7 @@ pub(super) fn reach(behavior: DropBehavior::Type) -> &'static str {
 /// `object` is what the parser makes for this kind.
 pub(super) unsafe fn named(kind: ObjectType::Type, object: *mut pg_sys::Node) -> Option<Object> {
     let whole = |class, object| (object != pg_sys::InvalidOid).then_some((class, object));
+    let of_address = |found: pg_sys::ObjectAddress| (found.classId, found.objectId);
     // SAFETY: the caller's promise; a schema and an extension are named by a string.
     unsafe {
         match kind {
@@ -161,10 +162,10 @@ pub(super) unsafe fn named(kind: ObjectType::Type, object: *mut pg_sys::Node) ->
             | ObjectType::OBJECT_FDW
             | ObjectType::OBJECT_FOREIGN_SERVER
             | ObjectType::OBJECT_LANGUAGE
-            | ObjectType::OBJECT_PUBLICATION => temporary_dependencies::found(kind, object)
-                .map(|found| (found.classId, found.objectId)),
-            _ => temporary_dependencies::named(kind, object)
-                .map(|found| (found.classId, found.objectId)),
+            | ObjectType::OBJECT_PUBLICATION => {
+                temporary_dependencies::found(kind, object).map(of_address)
+            }
+            _ => temporary_dependencies::named(kind, object).map(of_address),
         }
     }
 }

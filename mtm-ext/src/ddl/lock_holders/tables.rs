@@ -1,6 +1,7 @@
 //! Which tables a statement keeps writers away from, and by which lock: as the server takes them.
 
 mod altered;
+mod foreign_keys;
 mod maintained;
 mod published;
 mod recursion;
@@ -14,6 +15,7 @@ use crate::pg::parse::{elements, look_up, tag};
 use crate::pg::spi::Spi;
 use crate::pg::{catalog, compat, inheritance, sqlrun, sys};
 use core::ffi::c_char;
+use foreign_keys::{REFERRED, REFERRING, REFERRING_ROOTS, other_ends};
 use pgrx::pg_sys::{self, AlterTableType, ConstrType, NodeTag, ObjectType, Oid};
 use pgrx::spi;
 use recursion::Recursion;
@@ -494,7 +496,7 @@ impl Tables {
         }
         let mut next = 0;
         while truncate.behavior == pg_sys::DropBehavior::DROP_CASCADE && next < self.all.len() {
-            let referring = with_partitions(ask(REFERRING, relation(self.all[next].oid), b""));
+            let referring = other_ends(REFERRING, self.all[next].oid, b"");
             // SAFETY: a table that is there.
             self.at_stake(referring, |table| unsafe { is_allowed(table, pg_sys::ACL_TRUNCATE) });
             next += 1;
@@ -545,7 +547,7 @@ impl Tables {
     /// it takes part in the table's foreign keys.
     fn parent_of_new_partition(&mut self, table: Oid) {
         default_of(table).into_iter().for_each(|default| self.parts(default, ALL));
-        self.reached(with_partitions(ask(REFERRED, relation(table), b"")), ROWS);
+        self.reached(other_ends(REFERRED, table, b""), ROWS);
         self.found(REFERRING_ROOTS, relation(table), b"", ROWS);
     }
 
@@ -575,15 +577,6 @@ impl Tables {
             self.merge(Table { oid, mode: ALL, may_lock: exists(oid) && may(oid) });
         }
     }
-}
-
-/// Tables at the other end of foreign keys, whose triggers are on each partition.
-fn with_partitions(tables: Vec<Oid>) -> Vec<Oid> {
-    let below = |table| match Recursion::Partitions.goes_below(table) {
-        true => inheritance::with_attached(table),
-        false => vec![table],
-    };
-    tables.into_iter().flat_map(below).collect()
 }
 
 /// The tables that a query finds for an object.
@@ -622,17 +615,6 @@ fn owns_type(of: Oid) -> bool {
 /// Also of a partition that is being detached.
 const PARENTS: &str =
     "SELECT inhparent FROM pg_inherits WHERE inhrelid = $2 AND $1 <> 0 AND $3 = ''";
-
-const REFERRING: &str = "SELECT conrelid FROM pg_constraint \
-     WHERE contype = 'f' AND confrelid = $2 AND $1 <> 0 AND $3 = ''";
-
-/// The same without partitions that have their foreign key from their parent.
-const REFERRING_ROOTS: &str = "SELECT conrelid FROM pg_constraint f \
-     WHERE contype = 'f' AND confrelid = $2 AND $1 <> 0 AND $3 = '' \
-     AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = f.conparentid AND conrelid <> f.conrelid)";
-
-const REFERRED: &str = "SELECT confrelid FROM pg_constraint \
-     WHERE contype = 'f' AND conrelid = $2 AND $1 <> 0 AND $3 = ''";
 
 /// Whether the user may ask for the statement: who may not must not keep others waiting.
 ///

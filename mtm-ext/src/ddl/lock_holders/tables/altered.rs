@@ -1,30 +1,15 @@
 //! The tables that ALTER TABLE, ALTER INDEX and ALTER TYPE lock.
 
 use super::dependents::{self, relation};
-use super::recursion::Recursion;
-use super::{
-    ALL, CHANGES, INDEX, REFERRED, REFERRING, REFERRING_ROOTS, ROWS, Tables, ask,
-    is_known_elsewhere, with_partitions,
+use super::foreign_keys::{
+    REFERRED, REFERRED_BY_COLUMN, REFERRED_BY_KEY, REFERRING, REFERRING_ROOTS, REFERRING_TO_COLUMN,
+    REFERRING_TO_KEY, other_ends,
 };
+use super::recursion::Recursion;
+use super::{ALL, CHANGES, INDEX, ROWS, Tables, is_known_elsewhere};
 use crate::pg::inheritance;
 use crate::pg::parse::{bytes, elements, look_up};
 use pgrx::pg_sys::{self, AlterTableType, ObjectType, Oid};
-
-/// The table to which foreign key `$3` of table `$2` refers.
-const REFERRED_BY_KEY: &str = "SELECT confrelid FROM pg_constraint \
-     WHERE contype = 'f' AND conrelid = $2 AND conname = $3 AND $1 <> 0";
-
-/// Those that refer to its unique constraint `$3`.
-const REFERRING_TO_KEY: &str = "SELECT f.conrelid FROM pg_constraint f JOIN pg_constraint u USING (conindid) \
-     WHERE f.contype = 'f' AND u.contype <> 'f' AND u.conrelid = $2 AND u.conname = $3 AND $1 <> 0";
-
-/// Those to which its column `$3` refers.
-const REFERRED_BY_COLUMN: &str = "SELECT confrelid FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid \
-     WHERE contype = 'f' AND conrelid = $2 AND attname = $3 AND attnum = ANY (conkey) AND $1 <> 0";
-
-/// Those that refer to that column.
-const REFERRING_TO_COLUMN: &str = "SELECT conrelid FROM pg_constraint JOIN pg_attribute ON attrelid = confrelid \
-     WHERE contype = 'f' AND confrelid = $2 AND attname = $3 AND attnum = ANY (confkey) AND $1 <> 0";
 
 impl Tables {
     /// # Safety
@@ -49,7 +34,7 @@ impl Tables {
                 self.command(table, &*command);
                 // With ONLY its children keep as their own what it drops.
                 let drops = [AlterTableType::AT_DropColumn, AlterTableType::AT_DropConstraint];
-                if drops.contains(&(*command).subtype) {
+                if !(*alter.relation).inh && drops.contains(&(*command).subtype) {
                     inheritance::children(table).iter().for_each(|child| self.add(child.oid, ALL));
                 }
             }
@@ -84,7 +69,7 @@ impl Tables {
         unsafe {
             let (whole, name) = (relation(table), bytes(command.name));
             let cascades = command.behavior == pg_sys::DropBehavior::DROP_CASCADE;
-            let partners = |query| with_partitions(ask(query, whole, &name));
+            let partners = |query| other_ends(query, table, &name);
             if matches!(
                 command.subtype,
                 AlterTableType::AT_AddColumn | AlterTableType::AT_AlterColumnType
@@ -143,9 +128,9 @@ impl Tables {
         self.table_of_index(part);
         self.parent_of_new_partition(table);
         // A foreign key that the parent has, too, loses its triggers there.
-        let [mut common, of_parent] = [part, table].map(|one| ask(REFERRED, relation(one), b""));
+        let [mut common, of_parent] = [part, table].map(|one| other_ends(REFERRED, one, b""));
         common.retain(|one| of_parent.contains(one));
-        self.reached(with_partitions(common), ALL);
+        self.reached(common, ALL);
     }
 
     /// # Safety
@@ -162,7 +147,7 @@ impl Tables {
                 self.named(part.name, Recursion::Partitions, ALL, 0);
                 self.default_partition(table);
                 self.found(REFERRING_ROOTS, relation(table), b"", ALL);
-                self.reached(with_partitions(ask(REFERRED, relation(table), b"")), ROWS);
+                self.reached(other_ends(REFERRED, table, b""), ROWS);
             }
         }
     }

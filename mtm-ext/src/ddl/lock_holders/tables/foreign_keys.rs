@@ -1,0 +1,45 @@
+//! The tables at the other end of foreign keys, which are locked for the triggers that they have.
+
+use super::ask;
+use super::dependents::relation;
+use super::recursion::Recursion;
+use crate::pg::inheritance;
+use pgrx::pg_sys::Oid;
+
+/// The tables that refer to table `$2`.
+pub(super) const REFERRING: &str = "SELECT conrelid FROM pg_constraint \
+     WHERE contype = 'f' AND confrelid = $2 AND $1 <> 0 AND $3 = ''";
+
+/// The same without partitions that have their foreign key from their parent.
+pub(super) const REFERRING_ROOTS: &str = "SELECT conrelid FROM pg_constraint f \
+     WHERE contype = 'f' AND confrelid = $2 AND $1 <> 0 AND $3 = '' \
+     AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = f.conparentid AND conrelid <> f.conrelid)";
+
+/// Those to which it refers.
+pub(super) const REFERRED: &str = "SELECT confrelid FROM pg_constraint \
+     WHERE contype = 'f' AND conrelid = $2 AND $1 <> 0 AND $3 = ''";
+
+/// The table to which foreign key `$3` of table `$2` refers.
+pub(super) const REFERRED_BY_KEY: &str = "SELECT confrelid FROM pg_constraint \
+     WHERE contype = 'f' AND conrelid = $2 AND conname = $3 AND $1 <> 0";
+
+/// Those that refer to its unique constraint `$3`.
+pub(super) const REFERRING_TO_KEY: &str = "SELECT f.conrelid FROM pg_constraint f JOIN pg_constraint u USING (conindid) \
+     WHERE f.contype = 'f' AND u.contype <> 'f' AND u.conrelid = $2 AND u.conname = $3 AND $1 <> 0";
+
+/// Those to which its column `$3` refers.
+pub(super) const REFERRED_BY_COLUMN: &str = "SELECT confrelid FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid \
+     WHERE contype = 'f' AND conrelid = $2 AND attname = $3 AND attnum = ANY (conkey) AND $1 <> 0";
+
+/// Those that refer to that column.
+pub(super) const REFERRING_TO_COLUMN: &str = "SELECT conrelid FROM pg_constraint JOIN pg_attribute ON attrelid = confrelid \
+     WHERE contype = 'f' AND confrelid = $2 AND attname = $3 AND attnum = ANY (confkey) AND $1 <> 0";
+
+/// What one of these queries finds, with all partitions: each has the triggers.
+pub(super) fn other_ends(query: &str, table: Oid, name: &[u8]) -> Vec<Oid> {
+    let below = |table| match Recursion::Partitions.goes_below(table) {
+        true => inheritance::with_attached(table),
+        false => vec![table],
+    };
+    ask(query, relation(table), name).into_iter().flat_map(below).collect()
+}

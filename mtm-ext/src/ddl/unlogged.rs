@@ -1,7 +1,7 @@
 //! UNLOGGED tables. The log does not have their rows, so each is only on the node where it was
 //! written. That is said once in a session; SET LOGGED takes all of them to all nodes.
 
-use super::{context, emit};
+use super::{applying, context, emit, session};
 use crate::pg::catalog::{self, Known, qualified_name};
 use crate::pg::conn::{Conn, ConnError};
 use crate::pg::encoding::{as_database, as_utf8};
@@ -131,16 +131,52 @@ pub(super) fn note_truncated(table: pg_sys::Oid) {
     }
 }
 
-/// Before SET LOGGED: takes the rows that other nodes have of this table. They lose them when they
-/// execute the statement, and get all of them from here.
-pub(super) fn gather(table: pg_sys::Oid) {
+/// Whether SET LOGGED by this user makes a table's rows those of all nodes.
+fn becomes_common(table: pg_sys::Oid) -> bool {
     // SAFETY: catalog look-ups of a table that the first has found; who may not alter it is told by the server.
-    let concerns = unsafe {
+    unsafe {
         pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_RELATION
             && pg_sys::get_rel_persistence(table) as u8 == pg_sys::RELPERSISTENCE_UNLOGGED
             && compat::is_owner_of_relation(table, pg_sys::GetUserId())
+            && !super::is_local(table)
+    }
+}
+
+/// Within what every node executes by itself, SET LOGGED brings no rows. It is not refused: a script that has filled the
+/// table has done so alike on all nodes.
+///
+/// # Safety
+/// A utility statement, inside a transaction.
+pub(super) unsafe fn warn_of_own_rows(stmt: *const pg_sys::Node) {
+    let is_of_each = session::everywhere() || session::within_extension() && session::replicates();
+    // SAFETY: the node is read as what its tag says; its subcommands are AlterTableCmd nodes.
+    let table = unsafe {
+        if !is_of_each
+            || applying::running()
+            || parse::tag(stmt) != pg_sys::NodeTag::T_AlterTableStmt
+        {
+            return;
+        }
+        let alter = &*stmt.cast::<pg_sys::AlterTableStmt>();
+        let commands = parse::elements::<pg_sys::AlterTableCmd>(alter.cmds);
+        let logs =
+            commands.iter().any(|one| (**one).subtype == pg_sys::AlterTableType::AT_SetLogged);
+        logs.then(|| parse::look_up(alter.relation))
     };
-    if !concerns || super::is_local(table) {
+    let older = table.filter(|table| becomes_common(*table)).and_then(catalog::known_to_others);
+    if let Some(Known { name, .. }) = older {
+        report::warning(
+            format!("each node keeps its own rows of table {name}, which becomes logged"),
+            "Within an extension's script or a remote function, SET LOGGED does not bring them together.",
+            "Unless the table was empty on all nodes, SELECT * FROM mtm.compare() shows what differs.",
+        );
+    }
+}
+
+/// Before SET LOGGED: takes the rows that other nodes have of this table. They lose them when they
+/// execute the statement, and get all of them from here.
+pub(super) fn gather(table: pg_sys::Oid) {
+    if !becomes_common(table) {
         return;
     }
     // SAFETY: the lock of the statement to come.

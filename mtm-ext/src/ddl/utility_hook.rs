@@ -140,6 +140,7 @@ unsafe extern "C-unwind" fn before(
         super::interpreters::check_statement((*pstmt).utilityStmt);
         super::deferred_triggers::check_statement((*pstmt).utilityStmt);
         super::maintenance::flush_for_vacuum((*pstmt).utilityStmt);
+        super::unlogged::warn_of_own_rows((*pstmt).utilityStmt);
     }
     let is_watched = super::watched::are_watched()
         // SAFETY: the server's argument.

@@ -11,6 +11,7 @@ checks!("unlogged":
     said_once,
     rows_of_all_nodes_together,
     loaded_without_log,
+    a_remote_function_says_that_it_brings_none,
     the_same_key_twice,
     copies_of_the_first_release,
     equal_rows_of_several_nodes,
@@ -183,6 +184,24 @@ fn said_once(a: &Arena) -> Result<()> {
     ensure!(said(&session) == 0, "said of an old table");
     session.run("ALTER TABLE u_plain SET UNLOGGED")?;
     ensure!(said(&session) == 1, "{:?}", session.notices());
+    Ok(())
+}
+
+/// Not of a table that it has made itself, in which all nodes have written the same.
+fn a_remote_function_says_that_it_brings_none(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE UNLOGGED TABLE u_older(id int);
+         CREATE FUNCTION u_logs() RETURNS void LANGUAGE plpgsql AS 'BEGIN
+           CREATE UNLOGGED TABLE u_newer(id int); ALTER TABLE u_newer SET LOGGED;
+           ALTER TABLE u_older SET LOGGED; ALTER TABLE u_older SET LOGGED; END'",
+    )?;
+    let session = a.on(2)?;
+    session.run("SET multimaster.remote_functions = 'u_logs'")?;
+    session.run("SELECT u_logs()")?;
+    let said = session.notices();
+    let said: Vec<_> = said.iter().filter(|notice| notice.contains("keeps its own")).collect();
+    ensure!(matches!(said[..], [one] if one.contains("u_older")), "{said:?}");
     Ok(())
 }
 

@@ -242,7 +242,9 @@ unsafe fn announce(stmt: *mut pg_sys::Node, text: Vec<u8>) -> Option<Captured> {
         return Some(Captured::Concurrently);
     }
     let mut settings = context::settings();
-    settings.extend(context::as_replica().filter(|_| shipment.flags.has(Flags::FIRE_TRIGGERS)));
+    if shipment.flags.has(Flags::FIRE_TRIGGERS) {
+        context::complete(&mut settings);
+    }
     // SAFETY: as the caller promises.
     unsafe { from_current::add(stmt, &mut settings) };
     // SAFETY: as the caller promises.

@@ -2,7 +2,7 @@
 
 use super::impersonation::{self, Login};
 use super::settings::{Setting, always_travels, travels};
-use super::{tablespace, unlogged_as_logged};
+use super::{resets, tablespace, unlogged_as_logged};
 use crate::pg::catalog::role_name;
 use crate::pg::parse::{bytes, c_text};
 use crate::pg::{bgworker, compat, placeholders, rights, role_settings, session, xact};
@@ -92,25 +92,30 @@ pub(super) fn settings_of_call() -> Vec<(Vec<u8>, Vec<u8>)> {
     let (session, role, only_reads) =
         unsafe { (pg_sys::GetSessionUserId(), pg_sys::GetCurrentRoleId(), pg_sys::XactReadOnly) };
     let mut taken = settings_for(lesser(session, rights::User::current().role()));
+    complete(&mut taken);
     if role != pg_sys::InvalidOid {
         taken.push((ROLE.to_vec(), role_name(role)));
     }
     if only_reads {
         taken.push((READ_ONLY.to_vec(), b"on".to_vec()));
     }
-    taken.extend(as_replica());
     taken
 }
 
 const REPLICATION_ROLE: &[u8] = b"session_replication_role";
 
-/// The setting by which this session fires no ordinary triggers, for what every node executes by itself.
-pub(super) fn as_replica() -> Option<(Vec<u8>, Vec<u8>)> {
+/// Adds to a statement's settings for what every node executes by itself: where RESET leads, and whether this session
+/// fires no ordinary triggers.
+pub(super) fn complete(settings: &mut Vec<(Vec<u8>, Vec<u8>)>) {
+    if !session::writes(Protocol::THIRD) {
+        return;
+    }
+    settings.extend(resets::take_along(settings));
     // SAFETY: a setting of this session.
     let role = unsafe { pg_sys::SessionReplicationRole };
-    (role == pg_sys::SESSION_REPLICATION_ROLE_REPLICA.cast_signed()
-        && session::writes(Protocol::THIRD))
-    .then(|| (REPLICATION_ROLE.to_vec(), b"replica".to_vec()))
+    if role == pg_sys::SESSION_REPLICATION_ROLE_REPLICA.cast_signed() {
+        settings.push((REPLICATION_ROLE.to_vec(), b"replica".to_vec()));
+    }
 }
 
 /// With whose rights other nodes take custom settings: the session's user or the current one may have set them.
@@ -337,7 +342,8 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
             impersonation::RESTRICTED.cast_signed(),
         );
     }
-    let custom = || s.settings.iter().filter(|(name, _)| is_of_library(name));
+    let custom =
+        || s.settings.iter().filter(|(name, _)| is_of_library(name) && !resets::is_one(name));
     if xact::is_applying() {
         placeholders::only(custom().map(|(name, _)| &name[..]));
     }
@@ -355,6 +361,7 @@ pub(crate) fn within<R>(s: &Statement, whole: bool, work: impl FnOnce() -> R) ->
     }
     set(b"check_function_bodies", b"off");
     unlogged_as_logged::take_over(&s.settings);
+    resets::take_over(&s.settings);
     let fires = whole && !s.settings.iter().any(|(name, _)| name == REPLICATION_ROLE);
     ensure(REPLICATION_ROLE, if fires { b"origin" } else { b"replica" });
     // A schema change has it only for SET role FROM CURRENT.

@@ -91,6 +91,7 @@ mod references;
 mod relabeled_columns;
 mod remote_functions;
 mod replay_timeout;
+mod resets;
 mod retry_without_functions;
 mod revoked_rights;
 mod role_rights;

@@ -20,6 +20,8 @@ pub(super) enum Course {
     Server,
     /// The server takes it, and [`after`] carries it out.
     Prepare,
+    /// The server executes it, and [`super::resets::follow`] gives the origin's values.
+    Reset,
     /// It is done.
     Done,
 }

@@ -6,8 +6,8 @@ use super::two_phase_statements::{self, Course};
 use super::{
     announcement, applying, capture, changed_objects, classify, concurrently, create_table_as,
     enums, generated_names, import_foreign_schema, lock_holders, object_access, partition_bounds,
-    redirected_calls, session, sets, shared_objects, side_effects, touched_relations, unannounced,
-    unlogged_as_logged,
+    redirected_calls, resets, session, sets, shared_objects, side_effects, touched_relations,
+    unannounced, unlogged_as_logged,
 };
 use crate::guc::guesses;
 use crate::pg::parse::{strings, tag};
@@ -51,6 +51,8 @@ unsafe fn run_utility(call: next_hook::Utility) {
         next_hook::utility(PREVIOUS, next_hook::Utility { pstmt, query, context, ..call });
         if begun.number != 0 {
             after(begun);
+        } else if begun.course == Course::Reset {
+            resets::follow((*pstmt).utilityStmt.cast());
         }
     }
 }
@@ -122,6 +124,10 @@ unsafe extern "C-unwind" fn before(
     context: pg_sys::ProcessUtilityContext::Type,
 ) -> Begun {
     let nothing = Begun { pstmt, query, course: Course::Server, number: 0, origin: false };
+    // SAFETY: the server's argument.
+    if unsafe { resets::concerns((*pstmt).utilityStmt) } {
+        return Begun { course: Course::Reset, ..nothing };
+    }
     // SAFETY: the server's argument.
     if unsafe { is_of_the_session((*pstmt).utilityStmt) } {
         return nothing;

@@ -4,6 +4,7 @@ use super::arena::Arena;
 use super::checks;
 use super::no_more_rights::{role, session_of};
 use super::on_the_side::owner;
+use crate::server::DATABASE;
 use crate::session::Session;
 use anyhow::{Result, ensure};
 
@@ -14,6 +15,7 @@ checks!("remote_calls":
     no_argument_names_what_is_temporary,
     read_only_everywhere,
     custom_settings_pass_a_definer,
+    reset_leads_where_it_does_for_the_caller,
     no_index_seeds_their_numbers,
     no_null_becomes_a_text,
     their_tables_are_like_others,
@@ -128,6 +130,37 @@ fn custom_settings_pass_a_definer(a: &Arena) -> Result<()> {
     // The second one is for superusers, which nobody knows before its library is loaded.
     tenant.run("SET rc.tenant = '7'; SET auto_explain.log_analyze = on; SELECT wrapper()")?;
     a.expect("SELECT note FROM rc_tenant.notes ORDER BY 1", "7;off")
+}
+
+/// To what its client or its role has given the session, not to what a worker has.
+fn reset_leads_where_it_does_for_the_caller(a: &Arena) -> Result<()> {
+    let note = "INSERT INTO rc_resets.notes VALUES (concat_ws(' ', current_setting('TimeZone'),
+        current_setting('search_path'), current_setting('rc.tenant')))";
+    let resets = [
+        "RESET TIME ZONE",
+        "SET LOCAL search_path TO DEFAULT",
+        "RESET \"RC\".tenant",
+        "SET TIME ZONE 'Africa/Lagos'; RESET ALL",
+    ];
+    let body = resets.map(|reset| format!("{reset}; {note}")).join(";");
+    caller(a, "rc_resets", &body)?.run("ALTER ROLE rc_resets SET TIME ZONE 'Asia/Tokyo'")?;
+    a.run(1, "ALTER ROLE rc_resets SET rc.tenant = 'stored'")?;
+    let session = session_of(a, 1, "rc_resets")?;
+    session.run("SET TIME ZONE 'Europe/Oslo'; SET search_path = set; SET rc.tenant = 'set'")?;
+    session.run("SELECT rc_resets.f()")?;
+    a.expect(
+        "SELECT note FROM rc_resets.notes ORDER BY ctid",
+        "Asia/Tokyo set set;Asia/Tokyo rc_resets set;Asia/Tokyo rc_resets stored;Asia/Tokyo rc_resets stored",
+    )?;
+
+    let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
+    std::fs::write(dir.join("resets.control"), "default_version = '1'\nsuperuser = false\n")?;
+    std::fs::write(dir.join("resets--1.sql"), format!("RESET ALL; {note}"))?;
+    a.run(1, &format!("GRANT CREATE ON DATABASE {DATABASE} TO rc_resets"))?;
+    session.run("SET TIME ZONE 'Europe/Oslo'; CREATE EXTENSION resets SCHEMA rc_resets")?;
+    session.run("DROP EXTENSION resets")?;
+    a.run(1, &format!("REVOKE CREATE ON DATABASE {DATABASE} FROM rc_resets"))?;
+    a.expect("SELECT count(*) FROM rc_resets.notes WHERE note = 'Asia/Tokyo rc_resets stored'", "3")
 }
 
 fn no_index_seeds_their_numbers(a: &Arena) -> Result<()> {

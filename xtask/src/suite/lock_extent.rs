@@ -15,6 +15,7 @@ checks!("lock_extent":
     also_what_the_statement_does_not_name,
     also_tables_of_other_roles,
     a_stranger_locks_no_table_by_its_statistics,
+    nor_by_a_policy_that_names_him,
     a_role_that_is_missing_has_no_policies,
     publications_lock_their_tables,
     a_new_partition_waits_for_what_it_refers_to_first,
@@ -204,6 +205,20 @@ fn a_stranger_locks_no_table_by_its_statistics(a: &Arena) -> Result<()> {
     stranger.run("SET ROLE le_stranger; SET lock_timeout = '2s'")?;
     let error = stranger.refused("DROP STATISTICS le_study")?;
     ensure!(error.state == "42501", "{error}");
+    Ok(())
+}
+
+fn nor_by_a_policy_that_names_him(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE ROLE le_named; CREATE TABLE le_guarded(); CREATE POLICY his ON le_guarded TO le_named USING (true)",
+    )?;
+    let (stranger, locks) =
+        (a.on(1)?, "SELECT count(*) FROM pg_locks WHERE relation = 'le_guarded'::regclass");
+    stranger.run("BEGIN; SET LOCAL ROLE le_named; DROP OWNED BY le_named")?;
+    // Older minor releases let him drop the policy.
+    let (own, others) = (a.ask(1, locks)?, a.ask(2, locks)?);
+    ensure!(own != "0" || others == "0", "only other nodes have locked it");
     Ok(())
 }
 

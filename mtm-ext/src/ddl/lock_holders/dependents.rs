@@ -81,9 +81,10 @@ pub(super) const OWNED: &str = "SELECT coalesce(typrelid, objid) FROM pg_shdepen
      WHERE refclassid = $1 AND refobjid = $2 AND $3 = '' AND deptype = 'o' AND pg_has_role($2, 'USAGE') \
      AND datname = current_database() AND (classid = 'pg_class'::regclass OR typrelid <> 0)";
 
-/// The tables with a policy for that role alone, which goes with what it owns.
-pub(super) const WITH_POLICIES: &str = "SELECT polrelid FROM pg_policy \
-     WHERE $1 = 'pg_authid'::regclass AND polroles = ARRAY[$2] AND $3 = '' AND pg_has_role($2, 'USAGE')";
+/// The tables with a policy for that role alone, which goes with what it owns if the table is this user's.
+pub(super) const WITH_POLICIES: &str = "SELECT polrelid FROM pg_policy JOIN pg_class c ON c.oid = polrelid \
+     WHERE $1 = 'pg_authid'::regclass AND polroles = ARRAY[$2] AND $3 = '' AND pg_has_role($2, 'USAGE') \
+     AND pg_has_role(relowner, 'USAGE')";
 
 /// Tables and materialized views with a column of this type or domain, or of one that contains it: those that are there
 /// now, whatever the transaction's snapshot shows.

@@ -11,6 +11,7 @@ checks!("unlogged":
     said_once,
     rows_of_all_nodes_together,
     loaded_without_log,
+    on_one_node_alone_it_is_a_difference,
     a_remote_function_says_that_it_brings_none,
     the_same_key_twice,
     copies_of_the_first_release,
@@ -202,6 +203,18 @@ fn a_remote_function_says_that_it_brings_none(a: &Arena) -> Result<()> {
     let said = session.notices();
     let said: Vec<_> = said.iter().filter(|notice| notice.contains("keeps its own")).collect();
     ensure!(matches!(said[..], [one] if one.contains("u_older")), "{said:?}");
+    Ok(())
+}
+
+fn on_one_node_alone_it_is_a_difference(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE u_odd(id int PRIMARY KEY)")?;
+    let admin = a.on(2)?;
+    admin.run("SET application_name = mtm_admin")?;
+    admin.run("ALTER TABLE u_odd SET UNLOGGED")?;
+    let changed = a.on(1)?.refused("ALTER TABLE u_odd ALTER id SET STATISTICS 5");
+    admin.run("ALTER TABLE u_odd SET LOGGED")?;
+    let error = changed?;
+    ensure!(error.state == "40001" && error.to_string().contains("unlogged"), "{error}");
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 use super::{applying, session};
 use crate::guc::UNLOGGED_AS_LOGGED;
 use crate::pg::catalog;
-use crate::pg::parse::{elements, is_explain_analyze, look_up, tag};
+use crate::pg::parse::{bytes, elements, is_explain_analyze, look_up, tag};
 use crate::pg::session::writes;
 use crate::report;
 use core::cell::Cell;
@@ -39,15 +39,19 @@ pub(super) fn take_over(settings: &[(Vec<u8>, Vec<u8>)]) {
     AGREED.set(settings.iter().any(|(name, _)| name == SETTING));
 }
 
-/// The statement that is to be executed in the place of this one, which may be a cached plan.
+/// The statement that is to be executed in the place of this one, which may be a cached plan. A `part` of one stays as
+/// the whole has made it: an event trigger may have changed the setting since.
 ///
 /// # Safety
 /// `pstmt` is what the server handed to the utility hook.
-pub(super) unsafe fn statement(pstmt: *mut pg_sys::PlannedStmt) -> *mut pg_sys::PlannedStmt {
+pub(super) unsafe fn statement(
+    pstmt: *mut pg_sys::PlannedStmt,
+    part: bool,
+) -> *mut pg_sys::PlannedStmt {
     let is_of_all = || applying::running() || session::replicates() || session::everywhere();
     // SAFETY: the caller's promise; the copy is ours to change.
     unsafe {
-        if !is_on() || words((*pstmt).utilityStmt).is_empty() || !is_of_all() {
+        if part || !is_on() || words((*pstmt).utilityStmt).is_empty() || !is_of_all() {
             return pstmt;
         }
         if !applying::running() && !writes(Protocol::THIRD) {
@@ -75,6 +79,7 @@ pub(super) unsafe fn adapt(stmt: *mut pg_sys::Node) {
                     (*name).relpersistence = pg_sys::RELPERSISTENCE_PERMANENT as c_char;
                 }
                 Word::Set(command) => (*command).subtype = AlterTableType::AT_SetLogged,
+                Word::Option(option) => (*option).defname = pg_sys::pstrdup(c"logged".as_ptr()),
             }
         }
     }
@@ -84,40 +89,71 @@ pub(super) unsafe fn adapt(stmt: *mut pg_sys::Node) {
 enum Word {
     Create(*mut pg_sys::RangeVar),
     Set(*mut pg_sys::AlterTableCmd),
+    /// Of an identity column.
+    Option(*mut pg_sys::DefElem),
 }
 
-/// Not of views, for which the server refuses it. Parts of CREATE SCHEMA, and the sequence of a column, come to the hook by
-/// themselves.
+/// Not of views, for which the server refuses it.
 ///
 /// # Safety
-/// Null, or a utility statement.
-unsafe fn words(stmt: *mut pg_sys::Node) -> Vec<Word> {
+/// Null, or a utility statement or a part of one.
+unsafe fn words(node: *mut pg_sys::Node) -> Vec<Word> {
     // SAFETY: each arm reads the node as what its tag says. What EXPLAIN has is analysed.
     unsafe {
-        let name = match tag(stmt) {
-            NodeTag::T_CreateStmt => (*stmt.cast::<pg_sys::CreateStmt>()).relation,
-            NodeTag::T_CreateSeqStmt => (*stmt.cast::<pg_sys::CreateSeqStmt>()).sequence,
-            NodeTag::T_CreateTableAsStmt => match &*stmt.cast::<pg_sys::CreateTableAsStmt>() {
-                create if create.objtype == ObjectType::OBJECT_TABLE => (*create.into).rel,
-                _ => return Vec::new(),
+        let within = |list| elements(list).into_iter().flat_map(|one| words(one));
+        let created = |name: *mut pg_sys::RangeVar| {
+            let is_unlogged = (*name).relpersistence as u8 == pg_sys::RELPERSISTENCE_UNLOGGED;
+            is_unlogged.then_some(Word::Create(name)).into_iter()
+        };
+        match tag(node) {
+            NodeTag::T_CreateSchemaStmt => {
+                within((*node.cast::<pg_sys::CreateSchemaStmt>()).schemaElts).collect()
+            }
+            NodeTag::T_CreateStmt => {
+                let create = &*node.cast::<pg_sys::CreateStmt>();
+                created(create.relation).chain(within(create.tableElts)).collect()
+            }
+            NodeTag::T_CreateSeqStmt => {
+                created((*node.cast::<pg_sys::CreateSeqStmt>()).sequence).collect()
+            }
+            NodeTag::T_CreateTableAsStmt => match &*node.cast::<pg_sys::CreateTableAsStmt>() {
+                create if create.objtype == ObjectType::OBJECT_TABLE => {
+                    created((*create.into).rel).collect()
+                }
+                _ => Vec::new(),
             },
-            NodeTag::T_ExplainStmt if is_explain_analyze(stmt) => {
-                let query = (*stmt.cast::<pg_sys::ExplainStmt>()).query.cast::<pg_sys::Query>();
-                return words((*query).utilityStmt);
+            NodeTag::T_ExplainStmt if is_explain_analyze(node) => {
+                let query = (*node.cast::<pg_sys::ExplainStmt>()).query.cast::<pg_sys::Query>();
+                words((*query).utilityStmt)
             }
             NodeTag::T_AlterTableStmt => {
-                let alter = stmt.cast::<pg_sys::AlterTableStmt>();
-                let commands = elements::<pg_sys::AlterTableCmd>((*alter).cmds).into_iter();
-                let sets = commands.filter(|one| (**one).subtype == AlterTableType::AT_SetUnLogged);
-                return sets
-                    .filter(|_| is_logged(look_up((*alter).relation)))
-                    .map(Word::Set)
-                    .collect();
+                let alter = &*node.cast::<pg_sys::AlterTableStmt>();
+                let of_command = |one: *mut pg_sys::AlterTableCmd| match (*one).subtype {
+                    AlterTableType::AT_SetUnLogged if is_logged(look_up(alter.relation)) => {
+                        vec![Word::Set(one)]
+                    }
+                    AlterTableType::AT_AddColumn | AlterTableType::AT_AddIdentity => {
+                        words((*one).def)
+                    }
+                    _ => Vec::new(),
+                };
+                elements(alter.cmds).into_iter().flat_map(of_command).collect()
             }
-            _ => return Vec::new(),
-        };
-        let is_unlogged = (*name).relpersistence as u8 == pg_sys::RELPERSISTENCE_UNLOGGED;
-        Vec::from_iter(is_unlogged.then_some(Word::Create(name)))
+            NodeTag::T_ColumnDef => {
+                within((*node.cast::<pg_sys::ColumnDef>()).constraints).collect()
+            }
+            NodeTag::T_Constraint => match &*node.cast::<pg_sys::Constraint>() {
+                identity if identity.contype == pg_sys::ConstrType::CONSTR_IDENTITY => {
+                    let options = elements::<pg_sys::DefElem>(identity.options).into_iter();
+                    options
+                        .filter(|one| bytes((**one).defname) == b"unlogged")
+                        .map(Word::Option)
+                        .collect()
+                }
+                _ => Vec::new(),
+            },
+            _ => Vec::new(),
+        }
     }
 }
 

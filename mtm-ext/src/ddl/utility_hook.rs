@@ -190,7 +190,7 @@ unsafe extern "C-unwind" fn before(
     unsafe { lock_holders::lock_shared((*pstmt).utilityStmt) };
     if !origin && !applying {
         // SAFETY: the server's argument.
-        let pstmt = unsafe { unlogged_as_logged::statement(pstmt) };
+        let pstmt = unsafe { unlogged_as_logged::statement(pstmt, part) };
         // SAFETY: the server's arguments.
         let number = unsafe { watch_unsent(pstmt, query, derived, imported) };
         // SAFETY: the server's arguments.
@@ -250,7 +250,7 @@ unsafe extern "C-unwind" fn before(
     let listed = if lists { unsafe { sets::granted(pstmt, query) } } else { None };
     let (pstmt, query) = listed.unwrap_or((pstmt, query));
     // SAFETY: the server's argument, or one that was read anew in its place.
-    let pstmt = unsafe { unlogged_as_logged::statement(pstmt) };
+    let pstmt = unsafe { unlogged_as_logged::statement(pstmt, part) };
     // SAFETY: the server's arguments.
     let look = || unsafe { look(pstmt, query, origin && !derived, imported, part && !imported) };
     // SAFETY: the server's arguments.

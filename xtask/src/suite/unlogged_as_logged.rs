@@ -14,6 +14,7 @@ checks!("unlogged_as_logged":
     older_tables_stay_as_they_are,
     also_in_what_each_node_executes,
     a_plan_is_executed_as_it_is_set_then,
+    a_statement_goes_by_the_value_at_its_beginning,
     the_origin_decides,
 );
 
@@ -67,6 +68,8 @@ fn in_every_kind_of_statement(a: &Arena) -> Result<()> {
     session.run("CREATE UNLOGGED SEQUENCE numbers; ALTER SEQUENCE plain_n_seq SET UNLOGGED")?;
     session.run("ALTER TABLE loaded SET LOGGED")?;
     session.run("CREATE TABLE numbered(id int GENERATED ALWAYS AS IDENTITY (UNLOGGED))")?;
+    session.run("ALTER TABLE numbered ADD n int GENERATED ALWAYS AS IDENTITY (UNLOGGED), ADD m int NOT NULL")?;
+    session.run("ALTER TABLE numbered ALTER m ADD GENERATED ALWAYS AS IDENTITY (UNLOGGED)")?;
     a.expect("TABLE ul_kinds.loaded", "1")?;
     are_unlogged(a, "ul_kinds", "~")?;
     session.run(
@@ -100,7 +103,7 @@ fn older_tables_stay_as_they_are(a: &Arena) -> Result<()> {
     let session = within(a, 1, "ul_older")?;
     a.run(2, "CREATE UNLOGGED TABLE ul_older.t(id int); INSERT INTO ul_older.t VALUES (2)")?;
     session.run("ALTER TABLE t SET UNLOGGED; ALTER TABLE t ADD n serial, SET UNLOGGED")?;
-    are_unlogged(a, "ul_older", "{t}")?;
+    are_unlogged(a, "ul_older", "{t,t_n_seq}")?;
     session.run("ALTER TABLE t SET LOGGED")?;
     a.expect("SELECT id, n IS NOT NULL FROM ul_older.t", "2,t")
 }
@@ -137,6 +140,25 @@ fn a_plan_is_executed_as_it_is_set_then(a: &Arena) -> Result<()> {
         are_unlogged(a, "ul_plan", unlogged)?;
     }
     Ok(())
+}
+
+fn a_statement_goes_by_the_value_at_its_beginning(a: &Arena) -> Result<()> {
+    let session = within(a, 1, "ul_turned")?;
+    session.run(&format!(
+        "CREATE FUNCTION turns() RETURNS event_trigger LANGUAGE plpgsql
+         AS $$ BEGIN PERFORM set_config('{SETTING}', (NOT current_setting('{SETTING}')::bool)::text, true); END $$;
+         CREATE EVENT TRIGGER ul_turns ON ddl_command_start WHEN TAG IN ('CREATE SCHEMA') EXECUTE FUNCTION turns()"
+    ))?;
+    let made = ["on", "off"].into_iter().try_for_each(|value| {
+        let make = format!(
+            "SET {SETTING} = {value}; CREATE SCHEMA ul_{value} CREATE UNLOGGED TABLE t(id serial)"
+        );
+        session.run(&make).map(drop)
+    });
+    session.run("DROP EVENT TRIGGER ul_turns")?;
+    made?;
+    are_unlogged(a, "ul_on", "~")?;
+    are_unlogged(a, "ul_off", "{t,t_id_seq}")
 }
 
 /// One node has it in its configuration. Another one catches up on all of it.

@@ -18,7 +18,7 @@
 //! that word.
 //!
 //! Names and texts are a length (u32) and bytes. Version 2 has one more kind, which is
-//! [`crate::names`], and version 3 eight others,
+//! [`crate::names`], and version 3 others, such as
 //! [`crate::changes`], [`crate::relations`], [`crate::subscriptions`], [`crate::rights`], [`crate::owned`],
 //! [`crate::large_objects`], [`crate::sequences`] and [`crate::settings`]; everything else is still written as version 1. What not all nodes know is not
 //! written (`mtm_node::protocol`), so a version above ours is refused.
@@ -66,7 +66,9 @@ impl Flags {
     /// The unique index that a session builds takes other nodes' duplicates until that session gets a
     /// [`Message::End`]. Never in the log.
     pub const LENIENT: Self = Self(1 << 7);
-    const ALL: u16 = (1 << 8) - 1;
+    /// Leave out what event triggers write to tables of no extension; the rows follow ([`crate::trigger_rows`]).
+    pub const TRIGGER_ROWS: Self = Self(1 << 8);
+    const ALL: u16 = (1 << 9) - 1;
 
     /// Both sets.
     #[must_use]
@@ -236,6 +238,9 @@ pub fn peek(bytes: &[u8]) -> Result<(Option<Rows>, bool), DecodeError> {
     }
     if crate::replica_mode::decode(bytes).is_some() {
         return Ok((None, true));
+    }
+    if bytes == crate::trigger_rows::MESSAGE {
+        return Ok((None, false));
     }
     if crate::signatures::is_signatures(bytes) {
         return crate::signatures::decode(bytes).map(|_| (None, true));

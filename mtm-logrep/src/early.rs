@@ -47,6 +47,11 @@ impl Early {
         }
     }
 
+    /// Rows travel until the next end, whatever was said before ([`crate::trigger_rows`]).
+    pub fn let_travel(&mut self, subxid: u32) {
+        self.said.push((subxid, Rows::Ordinary));
+    }
+
     /// A change of this (sub)transaction cannot be shipped.
     pub fn fail(&mut self, subxid: u32, why: String) {
         self.failed.get_or_insert((subxid, why));
@@ -116,6 +121,20 @@ mod tests {
         assert_eq!(early.rows(), Rows::WithRewritten);
         early.say(1, Rows::Ordinary);
         assert_eq!(early, Early::new());
+    }
+
+    #[test]
+    fn rows_travel_from_within_a_script_until_their_end_or_rollback() {
+        let mut early = Early::new();
+        early.say(1, Rows::None);
+        let script = early.clone();
+        early.let_travel(1);
+        assert_eq!(early.rows(), Rows::Ordinary);
+        early.say(1, Rows::Ordinary);
+        assert_eq!(early, script);
+        early.let_travel(2);
+        early.retain(|subxid| subxid == 1);
+        assert_eq!(early, script);
     }
 
     #[test]

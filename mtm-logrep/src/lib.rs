@@ -30,3 +30,4 @@ pub mod signatures;
 pub mod stream;
 pub mod subscriptions;
 pub mod syncpoint;
+pub mod trigger_rows;

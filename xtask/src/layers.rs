@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 32] = [
+const ON_NEWEST: [&str; 33] = [
     "receiver_terminated_within",
     "last_values::",
     "commit::",
@@ -76,6 +76,7 @@ const ON_NEWEST: [&str; 32] = [
     "awaited_rows::",
     "lock_extent::",
     "unlogged_as_logged::",
+    "extension_triggers::",
     "object_waits::",
     "dependency_waits::",
     "exclusions::",

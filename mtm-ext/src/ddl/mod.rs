@@ -54,6 +54,7 @@ mod dropped_roles;
 mod effects;
 mod enums;
 mod expressions;
+pub(crate) mod extension_triggers;
 mod failed_try;
 mod from_current;
 mod generated_names;
@@ -143,7 +144,9 @@ pub(crate) use own_rows::{spare_from_delete, spare_from_truncate};
 pub(crate) use retry_without_functions::check_complete;
 pub(crate) use revoked_rights::forget_rights;
 pub(crate) use sequence_holders::{emit_about, emit_about_new, emit_bound};
-pub(crate) use session::{everywhere, mark_replicable, replicates, share, within_extension};
+pub(crate) use session::{
+    everywhere, mark_replicable, replicates, share, within_extension, within_sent_query,
+};
 pub(crate) use skip_statement::{
     failed as failed_statement, replay_begins, tries_without_functions,
 };

@@ -39,7 +39,12 @@ compat::executor_run_hook!(run, run_everywhere);
 unsafe fn run_everywhere(desc: *mut pg_sys::QueryDesc, mut wanted: compat::Wanted) {
     // SAFETY: the server's arguments.
     unsafe {
-        if super::watched::are_watched() && side_effects::skips(desc) {
+        let is_of_origin = super::within_extension() && super::extension_triggers::skips(desc);
+        if is_of_origin
+            || super::watched::are_watched()
+                && !super::within_sent_query()
+                && side_effects::skips(desc)
+        {
             // Begins and ends without a row.
             wanted.direction = pg_sys::ScanDirection::NoMovementScanDirection;
             // What a WITH has not changed by the end of the query, the server would change then.

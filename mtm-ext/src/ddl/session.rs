@@ -13,12 +13,16 @@ pub(super) struct Within {
     /// That one was announced, and is not something that a remote function does.
     pub(super) announced_extension: bool,
     pub(super) script_statement: bool,
+    /// Other nodes execute that one because this session has sent it, and what runs is not within a query whose rows travel.
+    pub(super) sent_extension: bool,
+    /// It is within such a query: see [`super::extension_triggers`].
+    pub(super) sent_query: bool,
     /// The number of the innermost one whose changes are compared.
     pub(super) compared: Option<usize>,
 }
 
 thread_local! {
-    static WITHIN: Cell<Within> = const { Cell::new(Within { everywhere: false, extension: false, announced_extension: false, script_statement: false, compared: None }) };
+    static WITHIN: Cell<Within> = const { Cell::new(Within { everywhere: false, extension: false, announced_extension: false, script_statement: false, sent_extension: false, sent_query: false, compared: None }) };
 }
 
 /// For [`super::statement_stack`], whenever a statement begins or ends.
@@ -34,6 +38,16 @@ pub(crate) fn everywhere() -> bool {
 /// Whether an extension is being created or updated.
 pub(crate) fn within_extension() -> bool {
     WITHIN.get().extension
+}
+
+/// Whether that is for other nodes to do in the same way, since this session has sent the statement.
+pub(super) fn within_sent_extension() -> bool {
+    WITHIN.get().sent_extension
+}
+
+/// Whether a query runs meanwhile that other nodes leave out, and get the rows of.
+pub(crate) fn within_sent_query() -> bool {
+    WITHIN.get().sent_query
 }
 
 /// Whether the script of one runs whose outcome is compared between nodes.

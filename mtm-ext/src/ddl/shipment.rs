@@ -102,7 +102,7 @@ pub(super) unsafe fn shipment(
             }
             NodeTag::T_CreateExtensionStmt | NodeTag::T_AlterExtensionStmt => {
                 unlogged::note_reshaping();
-                (Rows::None, Flags::FIRE_TRIGGERS)
+                (Rows::None, super::extension_triggers::flags())
             }
             NodeTag::T_AlterEnumStmt
                 if !(*stmt.cast::<pg_sys::AlterEnumStmt>()).oldVal.is_null() =>

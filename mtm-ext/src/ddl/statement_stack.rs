@@ -59,6 +59,8 @@ pub(super) struct Running {
     pub(super) updates_us: bool,
     /// Whether it is a statement of such a one's script for which event triggers fire.
     pub(super) fires_in_script: bool,
+    /// Its address, if it is a query within such a statement whose rows travel.
+    pub(super) sent_query: Option<usize>,
     /// Every node executes it by itself: what it does here is not sent.
     pub(super) everywhere: bool,
     /// What the server refused while the capture looked at it. The server says so itself when it
@@ -82,6 +84,10 @@ thread_local! {
 fn change<R>(work: impl FnOnce(&mut Vec<Entry>) -> R) -> R {
     RUNNING.with_borrow_mut(|all| {
         let result = work(all);
+        let sent = all.iter().map(|entry| &entry.running).rfind(|running| {
+            running.sent_query.is_some()
+                || running.of_extension && matches!(running.captured, Some(Captured::End))
+        });
         session::set_within(session::Within {
             everywhere: all.iter().any(|entry| entry.running.everywhere),
             extension: all.iter().any(|entry| entry.running.of_extension),
@@ -89,6 +95,8 @@ fn change<R>(work: impl FnOnce(&mut Vec<Entry>) -> R) -> R {
                 running.of_extension && !running.updates_us && (running.is_of_origin || at == 0)
             }),
             script_statement: all.iter().any(|entry| entry.running.fires_in_script),
+            sent_extension: sent.is_some_and(|running| running.of_extension),
+            sent_query: sent.is_some_and(|running| !running.of_extension),
             compared: all.iter().rev().find_map(|entry| entry.running.compared),
         });
         let is_captured =
@@ -245,6 +253,11 @@ pub(super) fn end(number: u64) -> Option<Running> {
         announce();
     }
     change(|all| all.pop().map(|entry| entry.running))
+}
+
+/// A query has ended well. Returns whether it was one whose rows travel from within a statement about an extension.
+pub(super) fn end_sent_query(address: usize) -> bool {
+    change(|all| all.pop_if(|entry| entry.running.sent_query == Some(address)).is_some())
 }
 
 /// The running transaction is being rolled back.

@@ -166,8 +166,9 @@ unsafe extern "C-unwind" fn before(
     unsafe { classify::refuse_if_read_only((*pstmt).utilityStmt) };
     let applying = applying::running();
     let origin = !applying && session::replicates();
+    // The peers fire the event triggers around a script, too.
     // SAFETY: reads a variable of the session.
-    let in_script = unsafe { pg_sys::creating_extension };
+    let in_script = unsafe { pg_sys::creating_extension } || session::within_sent_extension();
     // SAFETY: the server's argument.
     let imported = unsafe { import_foreign_schema::is_imported((*pstmt).utilityStmt, context) };
     let part = context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND;
@@ -397,8 +398,10 @@ unsafe fn look(
         running.copied = sequences::identity_sources(stmt);
         running.known_value = enums::is_known(stmt);
         running.local = super::local_tables::at_stake(stmt);
+        // For one that is there already, event triggers fire here alone.
         running.of_extension =
-            matches!(tag(stmt), NodeTag::T_CreateExtensionStmt | NodeTag::T_AlterExtensionStmt);
+            matches!(tag(stmt), NodeTag::T_CreateExtensionStmt | NodeTag::T_AlterExtensionStmt)
+                && !matches!(running.captured, Some(Captured::Skipped));
         running.updates_us = classify::updates_us(stmt);
         running.fires_in_script = pg_sys::creating_extension
             && pg_sys::command_tag_event_trigger_ok(pg_sys::CreateCommandTag(stmt));
@@ -526,7 +529,8 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     let is_foreseen = begun.origin
         && (running.compared.is_some() || matches!(running.captured, Some(Captured::Here)))
         || applying::execution() == applying::Execution::Whole
-        || session::everywhere();
+        || session::everywhere()
+        || session::within_sent_extension();
     // SAFETY: a variable of the session; a utility statement.
     if !is_foreseen && unsafe { !pg_sys::creating_extension && create_table_as::may_create(stmt) } {
         create_table_as::refuse_created(&running.effects);

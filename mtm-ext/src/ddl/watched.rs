@@ -50,11 +50,15 @@ pub(super) fn refuses() -> bool {
 /// Whether what runs may be an event trigger, around an extension's script or a statement of it, for a role that may not
 /// write on one node. Every node fires it by itself, with a path of his: it may find a function of his under any name.
 fn is_trigger_of_extension() -> bool {
+    may_be_trigger_of_extension() && !writes_past_cluster::may_write()
+}
+
+/// The same for any role.
+pub(super) fn may_be_trigger_of_extension() -> bool {
     session::within_extension()
         // SAFETY: a variable of the session.
         && (!unsafe { pg_sys::creating_extension } || session::within_script_statement())
         && !sqlrun::is_own()
-        && !writes_past_cluster::may_write()
 }
 
 /// Statements that repair this node alone.

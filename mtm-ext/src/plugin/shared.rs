@@ -12,6 +12,7 @@ use mtm_logrep::ddl::{self, Rows};
 use mtm_logrep::journal::{self, UserPrepared};
 use mtm_logrep::row::RowWriter;
 use mtm_logrep::stream::StreamMessage;
+use mtm_logrep::trigger_rows;
 use pgrx::pg_sys;
 
 /// A piece is sent when it has this many bytes.
@@ -63,6 +64,9 @@ pub(super) unsafe fn encode_row(
 
 /// Appends a message about DDL, if it travels, and heeds what it says of the rows to come.
 pub(super) fn take_ddl(plugin: &mut Plugin, content: &[u8]) {
+    if content == trigger_rows::MESSAGE {
+        return plugin.said.let_travel(0);
+    }
     match ddl::peek(content) {
         Ok((rows, travels)) => {
             // Whoever takes rewritten rows must know which are the last.

@@ -298,6 +298,9 @@ unsafe fn append_message(
             return;
         }
         let subxid = speaker(txn);
+        if content == mtm_logrep::trigger_rows::MESSAGE {
+            return plugin.streams.current().let_travel(subxid);
+        }
         match ddl::peek(content) {
             Ok((rows, travels)) => {
                 // As in `take_ddl`.

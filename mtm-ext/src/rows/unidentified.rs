@@ -95,7 +95,7 @@ unsafe fn lacks_identity(table: pg_sys::Relation) -> bool {
             && !super::types::is_built_in((*table).rd_id)
             && ddl::replicates()
             // Each node executes its script by itself.
-            && !ddl::within_extension()
+            && (!ddl::within_extension() || ddl::within_sent_query())
             && xact::is_logged_table((*table).rd_id)
             && !ddl::is_local((*table).rd_id)
     }

@@ -50,6 +50,7 @@ unsafe extern "C-unwind" fn query_begins(desc: *const pg_sys::QueryDesc) {
     // SAFETY: a query that has been started, and so has its tables locked.
     unsafe {
         let plan = (*desc).plannedstmt;
+        ddl::extension_triggers::query_begins(desc);
         settings::query_begins(desc.addr(), plan);
         if !(*plan).resultRelations.is_null() {
             ddl::spare_from_delete(desc);
@@ -69,6 +70,9 @@ unsafe extern "C-unwind" fn end(desc: *mut pg_sys::QueryDesc) {
         next_hook::end(PREVIOUS_END, desc);
     }
     statement_ended(desc.addr());
+    if ddl::within_sent_query() {
+        ddl::extension_triggers::query_ended(desc.addr());
+    }
 }
 
 next_hook::utility_hook!(utility, run_utility);

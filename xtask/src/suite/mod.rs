@@ -44,6 +44,7 @@ mod endless;
 mod endurance;
 mod exact_values;
 mod exclusions;
+mod extension_triggers;
 mod failing;
 mod failover;
 mod features;
@@ -327,6 +328,7 @@ const GROUPS: &[&[Check]] = &[
     signatures::CHECKS,
     operator_classes::CHECKS,
     nested_statements::CHECKS,
+    extension_triggers::CHECKS,
     refused_first::CHECKS,
     renames::CHECKS,
     node_slots::CHECKS,

@@ -130,6 +130,8 @@ fn by_an_event_trigger_of_an_extension(a: &Arena) -> Result<()> {
            $$ BEGIN INSERT INTO uw_event.t VALUES ('later'); RETURN NULL; END $$;
          CREATE CONSTRAINT TRIGGER later AFTER INSERT ON own INITIALLY DEFERRED
            FOR EACH ROW EXECUTE FUNCTION later();
+         CREATE FUNCTION grants() RETURNS text LANGUAGE plpgsql AS
+           $$ BEGIN GRANT ALL ON uw_event.t TO PUBLIC; RETURN ''; END $$;
          CREATE FUNCTION c(text, text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN
            IF current_setting('port') = current_setting('uw.port') THEN
              EXECUTE current_setting('uw.does'); END IF;
@@ -149,17 +151,25 @@ fn by_an_event_trigger_of_an_extension(a: &Arena) -> Result<()> {
                EXECUTE FUNCTION uw_tell()"
         ),
     )?;
-    let create = |port, does| {
+    let create = |port, does: &str| {
         format!("SET uw.port = '{port}'; SET uw.does = '{does}'; CREATE EXTENSION tcn")
     };
     let tried = (|| {
-        let (direct, deferred) = ("INSERT INTO t VALUES (1)", "INSERT INTO own VALUES (1)");
-        for (node, does) in [(1, direct), (2, direct), (1, "SELECT definer()"), (2, deferred)] {
+        let (empties, deferred) = ("TRUNCATE t", "INSERT INTO own VALUES (1)");
+        let within = "INSERT INTO t SELECT grants()";
+        for (node, does) in [(1, empties), (2, empties), (1, within), (2, deferred)] {
             let refused = session.refused(&create(a.cluster.node(node)?.port, does))?;
             ensure!(refused.state == "0A000", "{does} on node {node}: {refused}");
         }
-        session.run(&create(0, ""))?;
-        a.expect("SELECT count(*) FROM uw_event.t", "0")
+        // Rows are those of the origin.
+        for node in [2, 1] {
+            for does in [format!("INSERT INTO t VALUES ({node})"), "SELECT definer()".to_owned()] {
+                let port = a.cluster.node(node)?.port;
+                session.run(&create(port, &does))?;
+                session.run("DROP EXTENSION tcn")?;
+            }
+        }
+        a.expect("SELECT port FROM uw_event.t ORDER BY 1", "1;definer")
     })();
     a.run(
         1,

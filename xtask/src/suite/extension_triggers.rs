@@ -1,0 +1,148 @@
+//! Event triggers that fire while an extension is created.
+
+use super::arena::Arena;
+use super::checks;
+use super::failover::{all_online, go_on_without};
+use super::no_more_rights::{role, session_of};
+use crate::server::DATABASE;
+use anyhow::{Context, Result};
+
+checks!("extension_triggers":
+    a_log_is_the_same_on_all_nodes,
+    also_for_an_ordinary_role,
+    rows_that_are_rolled_back_stay_away,
+    their_own_schema_changes_are_made_once,
+    a_returning_node_gets_the_log,
+);
+
+/// `@` stands for the schema. The script of extension `@` fills a table, of which no row must arrive twice.
+fn prepare(a: &Arena, schema: &str) -> Result<()> {
+    let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
+    std::fs::write(
+        dir.join(format!("{schema}.control")),
+        format!("default_version = '1'\ntrusted = true\nschema = {schema}\n"),
+    )?;
+    std::fs::write(
+        dir.join(format!("{schema}--1.sql")),
+        "CREATE TABLE own(id int); INSERT INTO own VALUES (1);
+         CREATE VIEW shown AS TABLE own; INSERT INTO own VALUES (2)",
+    )?;
+    let tables = "CREATE SCHEMA IF NOT EXISTS @;
+        CREATE TABLE @.log(id serial PRIMARY KEY, at timestamptz DEFAULT clock_timestamp(), tag text);
+        CREATE TABLE @.details(entry int REFERENCES @.log, chance float DEFAULT random())";
+    a.run(1, &tables.replace('@', schema)).map(drop)
+}
+
+/// Does `work` while a trigger of a superuser has this body.
+fn with_trigger(
+    a: &Arena,
+    schema: &str,
+    on: &str,
+    body: &str,
+    work: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let trigger = format!(
+        "CREATE FUNCTION @.fires() RETURNS event_trigger SECURITY DEFINER LANGUAGE plpgsql
+           AS $$ DECLARE new_id int; BEGIN {body}; END $$;
+         CREATE EVENT TRIGGER @ ON {on} EXECUTE FUNCTION @.fires()"
+    );
+    a.run(1, &trigger.replace('@', schema))?;
+    let done = work();
+    a.run(1, &format!("DROP EVENT TRIGGER {schema}"))?;
+    a.run(1, &format!("DROP FUNCTION {schema}.fires"))?;
+    done.with_context(|| format!("{on}: {body}"))
+}
+
+const LOGS: &str = "INSERT INTO @.log(tag) VALUES (tg_tag) RETURNING id INTO new_id;
+    WITH late AS (INSERT INTO @.details VALUES (new_id)) SELECT 1 INTO new_id";
+
+/// All nodes have the same log, with an entry for each statement, and the script's rows once.
+fn has_logged(a: &Arena, schema: &str, tags: &str) -> Result<()> {
+    let entries = "FROM @.log JOIN @.details ON entry = id ORDER BY id".replace('@', schema);
+    a.same(&format!("SELECT * {entries}"))?;
+    a.expect(&format!("SELECT tag {entries}"), tags)?;
+    a.expect(&format!("SELECT id FROM {schema}.own ORDER BY 1"), "1;2")?;
+    a.run(1, &format!("DROP EXTENSION {schema}; TRUNCATE {schema}.log CASCADE")).map(drop)
+}
+
+const AT_END: &str = "CREATE TABLE;CREATE VIEW;CREATE EXTENSION";
+
+fn a_log_is_the_same_on_all_nodes(a: &Arena) -> Result<()> {
+    prepare(a, "et_log")?;
+    for (event, tags) in [
+        ("ddl_command_end", AT_END),
+        ("ddl_command_start", "CREATE EXTENSION;CREATE TABLE;CREATE VIEW"),
+    ] {
+        with_trigger(a, "et_log", event, LOGS, || a.run(2, "CREATE EXTENSION et_log").map(drop))?;
+        has_logged(a, "et_log", tags)?;
+    }
+    Ok(())
+}
+
+/// The second time there is nothing to do, but for the trigger.
+fn also_for_an_ordinary_role(a: &Arena) -> Result<()> {
+    role(a, "et_role")?;
+    prepare(a, "et_role")?;
+    a.run(1, &format!("GRANT CREATE ON DATABASE {DATABASE} TO et_role"))?;
+    let created = with_trigger(a, "et_role", "ddl_command_end", LOGS, || {
+        let session = session_of(a, 2, "et_role")?;
+        (0..2).try_for_each(|_| {
+            Ok(session.run("CREATE EXTENSION IF NOT EXISTS et_role").map(drop)?)
+        })
+    });
+    a.run(1, &format!("REVOKE CREATE ON DATABASE {DATABASE} FROM et_role"))?;
+    created?;
+    has_logged(a, "et_role", &format!("{AT_END};CREATE EXTENSION"))
+}
+
+/// So many that they are on their way when the query fails.
+fn rows_that_are_rolled_back_stay_away(a: &Arena) -> Result<()> {
+    prepare(a, "et_fails")?;
+    let body = format!(
+        "{LOGS}; BEGIN
+           INSERT INTO @.log(tag) SELECT repeat('x', 1000 + 0 / (2000 - g)) FROM generate_series(1, 2000) g;
+         EXCEPTION WHEN division_by_zero THEN NULL; END"
+    );
+    with_trigger(a, "et_fails", "ddl_command_end", &body, || {
+        a.run(2, "CREATE EXTENSION et_fails").map(drop)
+    })?;
+    a.expect("SELECT count(*) FROM et_fails.log", "3")?;
+    has_logged(a, "et_fails", AT_END)
+}
+
+fn their_own_schema_changes_are_made_once(a: &Arena) -> Result<()> {
+    prepare(a, "et_makes")?;
+    let body =
+        "CREATE TABLE @.made(id serial PRIMARY KEY, at timestamptz DEFAULT clock_timestamp());
+        INSERT INTO @.made DEFAULT VALUES; CREATE TABLE @.result AS SELECT 1 AS id";
+    for event in ["ddl_command_start", "ddl_command_end"] {
+        let on = format!("{event} WHEN TAG IN ('CREATE EXTENSION')");
+        with_trigger(a, "et_makes", &on, body, || a.run(2, "CREATE EXTENSION et_makes").map(drop))?;
+        for node in a.ids() {
+            a.run(node, "INSERT INTO et_makes.made DEFAULT VALUES")?;
+        }
+        a.same("SELECT * FROM et_makes.made ORDER BY id")?;
+        a.expect(
+            "SELECT count(*) FROM et_makes.made, et_makes.result",
+            &(a.ids().len() + 1).to_string(),
+        )?;
+        a.run(1, "DROP EXTENSION et_makes; DROP TABLE et_makes.made, et_makes.result")?;
+    }
+    Ok(())
+}
+
+/// From the origin, or from a node that has left the queries out.
+fn a_returning_node_gets_the_log(a: &Arena) -> Result<()> {
+    prepare(a, "et_away")?;
+    for origin in [1, 2] {
+        with_trigger(a, "et_away", "ddl_command_end", LOGS, || {
+            a.cluster.node(3)?.stop()?;
+            go_on_without(a, 3)?;
+            a.run(origin, "CREATE EXTENSION et_away")?;
+            a.cluster.node(3)?.start()?;
+            all_online(a)
+        })?;
+        has_logged(a, "et_away", AT_END)?;
+    }
+    Ok(())
+}

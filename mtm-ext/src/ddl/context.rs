@@ -110,7 +110,8 @@ pub(super) fn complete(settings: &mut Vec<(Vec<u8>, Vec<u8>)>) {
     if !session::writes(Protocol::THIRD) {
         return;
     }
-    settings.extend(resets::take_along(settings));
+    let names = settings.iter().map(|(name, _)| &name[..]);
+    settings.extend(resets::take_along(names.chain([REPLICATION_ROLE])));
     // SAFETY: a setting of this session.
     let role = unsafe { pg_sys::SessionReplicationRole };
     if role == pg_sys::SESSION_REPLICATION_ROLE_REPLICA.cast_signed() {

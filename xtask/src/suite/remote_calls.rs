@@ -16,6 +16,7 @@ checks!("remote_calls":
     read_only_everywhere,
     custom_settings_pass_a_definer,
     reset_leads_where_it_does_for_the_caller,
+    reset_lets_triggers_fire_again,
     no_index_seeds_their_numbers,
     no_null_becomes_a_text,
     their_tables_are_like_others,
@@ -161,6 +162,24 @@ fn reset_leads_where_it_does_for_the_caller(a: &Arena) -> Result<()> {
     session.run("DROP EXTENSION resets")?;
     a.run(1, &format!("REVOKE CREATE ON DATABASE {DATABASE} FROM rc_resets"))?;
     a.expect("SELECT count(*) FROM rc_resets.notes WHERE note = 'Asia/Tokyo rc_resets stored'", "3")
+}
+
+fn reset_lets_triggers_fire_again(a: &Arena) -> Result<()> {
+    let quietly = "SET session_replication_role = replica; INSERT INTO t VALUES ('quiet')";
+    let body = format!(
+        "{quietly}; RESET session_replication_role; INSERT INTO t VALUES ('named');
+         {quietly}; RESET ALL; INSERT INTO rc_loads.t VALUES ('all')"
+    );
+    caller(a, "rc_loads", &body)?.run(
+        "CREATE TABLE t(v text);
+         CREATE FUNCTION notes() RETURNS trigger LANGUAGE plpgsql
+           AS 'BEGIN INSERT INTO rc_loads.notes VALUES (NEW.v); RETURN NULL; END';
+         CREATE TRIGGER notes AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION notes()",
+    )?;
+    let tool = a.on(1)?;
+    tool.run("SET multimaster.remote_functions = 'rc_loads.f'; SET search_path = rc_loads")?;
+    tool.run("SELECT f()")?;
+    a.expect("SELECT note FROM rc_loads.notes ORDER BY 1", "all;named")
 }
 
 fn no_index_seeds_their_numbers(a: &Arena) -> Result<()> {

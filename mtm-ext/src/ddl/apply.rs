@@ -223,7 +223,7 @@ fn apply_statement(mut s: Statement) {
     let Message::Statement(s) = s else { unreachable!("made above") };
     let whole = s.flags.has(Flags::FIRE_TRIGGERS);
     let running = Running::begin(whole);
-    super::extension_triggers::take_over(s.flags);
+    super::extension_triggers::statement_begins(s.flags);
     let emptying = table_rewrite::emptying(s.flags.has(Flags::EMPTY_REWRITTEN));
     let found = trusted_constraints::find_no_orphans();
     revoked_rights::within(&revoked_rights::take(), &s.current_user, || {

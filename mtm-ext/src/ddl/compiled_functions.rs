@@ -5,7 +5,7 @@
 
 use super::applying::{self, Execution};
 use super::retry_without_functions::{Kind, kind};
-use super::{describe, skip_statement, watched};
+use super::{describe, extension_triggers, skip_statement, watched};
 use crate::pg::compat::server::{PLPGSQL_USE_COUNT, PLPGSQL_XMIN};
 use crate::pg::parse::bytes;
 use crate::pg::{catalog, rights, spi, xact};
@@ -115,6 +115,9 @@ unsafe extern "C-unwind" fn hook(
     let begins = event == FmgrHookEventType::FHET_START;
     // SAFETY: set once at load; the server's arguments. Nothing can fail between a begin and its end that is not reported.
     unsafe {
+        if !begins {
+            extension_triggers::call_ends(function);
+        }
         if !begins && is_shared() {
             call_ends(function);
             function_rights::note_end(event == FmgrHookEventType::FHET_ABORT);
@@ -127,6 +130,9 @@ unsafe extern "C-unwind" fn hook(
         }
         if begins && is_shared() {
             call_begins(function);
+        }
+        if begins && super::within_extension() {
+            extension_triggers::call_begins(function);
         }
     }
 }

@@ -1,37 +1,97 @@
 //! What event triggers write while an extension is created or updated (specs/adr/0322).
 //!
 //! Every node runs the script, and fires the triggers. One that keeps a log of schema changes would note other numbers
-//! and times on each. So queries that write users' tables run on the origin alone, and their rows travel.
+//! and times on each. So its queries that write users' tables run on the origin alone, and their rows travel. Other nodes
+//! get them behind the script: whatever could depend on them before that is refused.
 
 use super::applying::{self, Execution};
 use super::statement_stack::{self, Running};
-use super::{emit, message, session, watched};
-use crate::pg::parse::written_relations;
+use super::{emit, family, message, session, watched};
+use crate::pg::parse::{elements, written_relations};
 use crate::pg::session::writes;
+use crate::pg::sqlrun;
+use crate::report;
 use crate::transaction::writes_past_cluster::leads_to_replicated_rows;
-use core::cell::Cell;
+use core::cell::{Cell, RefCell};
 use mtm_logrep::ddl::{Flags, Message};
 use mtm_logrep::trigger_rows;
 use mtm_node::protocol::Protocol;
-use pgrx::pg_sys;
+use pgrx::PgSqlErrorCode;
+use pgrx::pg_sys::{self, Oid};
+
+/// A call of an event trigger's function that is under way.
+struct Call {
+    /// Where the server keeps what it knows of the function.
+    address: usize,
+    /// It has written or read a table whose rows follow: from here on it may take another course on each node.
+    has_diverged: bool,
+}
 
 thread_local! {
     /// Whether the last statement that has gone to other nodes, or has come from one, has such rows follow.
     static ROWS_FOLLOW: Cell<bool> = const { Cell::new(false) };
+    /// Their tables so far.
+    static TABLES: RefCell<Vec<Oid>> = const { RefCell::new(Vec::new()) };
+    /// The innermost one is the last.
+    static CALLS: RefCell<Vec<Call>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Those of a statement about an extension that is about to be sent.
 pub(super) fn flags() -> Flags {
-    ROWS_FOLLOW.set(writes(Protocol::THIRD));
-    Flags::FIRE_TRIGGERS.with(if ROWS_FOLLOW.get() { Flags::TRIGGER_ROWS } else { Flags::NONE })
+    let rows = if writes(Protocol::THIRD) { Flags::TRIGGER_ROWS } else { Flags::NONE };
+    statement_begins(rows);
+    Flags::FIRE_TRIGGERS.with(rows)
 }
 
-/// Before another node's statement with these flags.
-pub(super) fn take_over(flags: Flags) {
+/// Before a statement with these flags, also another node's.
+pub(super) fn statement_begins(flags: Flags) {
     ROWS_FOLLOW.set(flags.has(Flags::TRIGGER_ROWS));
+    TABLES.take();
 }
 
-/// Whether a query is one of those. Not if it writes extensions' tables only: a script may go on to read them.
+/// Whether such a statement is running.
+fn rows_follow() -> bool {
+    ROWS_FOLLOW.get()
+        && (session::within_sent_extension()
+            || session::within_extension() && applying::execution() == Execution::Whole)
+}
+
+/// Whether the server has to tell of calls of this function. Inside a transaction.
+pub(super) fn is_watched(function: Oid) -> bool {
+    // SAFETY: a cache look-up of a function that the server has just found.
+    rows_follow() && unsafe { pg_sys::get_func_rettype(function) } == pg_sys::EVENT_TRIGGEROID
+}
+
+/// A call begins, of any function of which the server tells.
+///
+/// # Safety
+/// The server's description of it.
+#[pgrx::pg_guard]
+pub(super) unsafe extern "C-unwind" fn call_begins(function: *const pg_sys::FmgrInfo) {
+    // SAFETY: the caller's promise.
+    if is_watched(unsafe { (*function).fn_oid }) {
+        CALLS.with_borrow_mut(|all| {
+            all.push(Call { address: function.addr(), has_diverged: false })
+        });
+    }
+}
+
+/// It has ended, also by an error.
+pub(super) fn call_ends(function: *const pg_sys::FmgrInfo) {
+    CALLS.with_borrow_mut(|all| all.pop_if(|call| call.address == function.addr()));
+}
+
+/// Whether the running trigger may take another course on each node, and so must change nothing that each does itself.
+pub(crate) fn has_diverged() -> bool {
+    CALLS.with_borrow(|all| all.iter().any(|call| call.has_diverged))
+}
+
+/// Not while it runs the script of another extension.
+fn is_in_trigger() -> bool {
+    !CALLS.with_borrow(Vec::is_empty) && watched::may_be_trigger_of_extension()
+}
+
+/// Whether a query runs on the origin alone. Not if it writes extensions' tables only: a script may go on to read them.
 ///
 /// # Safety
 /// It has been started.
@@ -43,19 +103,56 @@ unsafe fn is_of_origin(desc: *const pg_sys::QueryDesc) -> bool {
                 == pg_sys::InvalidOid
     };
     // SAFETY: the caller's promise.
-    ROWS_FOLLOW.get()
-        && watched::may_be_trigger_of_extension()
-        && unsafe { written_relations((*desc).plannedstmt) }.any(is_of_user)
+    is_in_trigger() && unsafe { written_relations((*desc).plannedstmt) }.any(is_of_user)
 }
 
-/// On a peer: whether a query is to do nothing.
+/// Whether other nodes may lack rows of this table by now.
+fn is_written(table: Oid) -> bool {
+    rows_follow() && !sqlrun::is_own() && TABLES.with_borrow(|all| all.contains(&table))
+}
+
+/// On the origin: an ERROR if a script uses such a table, or anybody alters or empties it.
+pub(super) fn refuse_if_written(table: Oid) {
+    if is_written(table) && !applying::running() {
+        report::error(
+            PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+            format!(
+                "cannot use table \"{}\" in this way while an extension is installed",
+                sqlrun::relation_name(table)
+            ),
+            "An event trigger has written to it, and other nodes get those rows after the extension's script.",
+            "Disable the event trigger for this statement.",
+        );
+    }
+}
+
+/// Takes notice of a query within a statement about an extension. Returns whether it is to do nothing on this node.
 ///
 /// # Safety
 /// It is about to run.
 #[pgrx::pg_guard]
 pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> bool {
-    // SAFETY: the caller's promise.
-    applying::execution() == Execution::Whole && unsafe { is_of_origin(desc) }
+    // SAFETY: the caller's promise; entries that are no tables have the number 0.
+    unsafe {
+        let (plan, is_of_origin) = ((*desc).plannedstmt, is_of_origin(desc));
+        if is_of_origin || session::within_sent_query() {
+            for table in written_relations(plan).flat_map(family) {
+                TABLES.with_borrow_mut(|all| all.extend((!all.contains(&table)).then_some(table)));
+            }
+        }
+        let entries = elements::<pg_sys::RangeTblEntry>((*plan).rtable);
+        let mut tables = entries.into_iter().map(|entry| (*entry).relid);
+        match tables.find(|table| is_written(*table)) {
+            Some(_) if is_in_trigger() => {
+                CALLS.with_borrow_mut(|all| {
+                    all.iter_mut().for_each(|call| call.has_diverged = true)
+                });
+            }
+            Some(table) => refuse_if_written(table),
+            None => {}
+        }
+        is_of_origin && applying::running()
+    }
 }
 
 /// On the origin: if it is such a query, all rows travel until it has [ended](query_ended), also those of its own triggers.
@@ -64,7 +161,10 @@ pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> 
 /// It has been started, and will run.
 pub(crate) unsafe fn query_begins(desc: *const pg_sys::QueryDesc) {
     // SAFETY: the caller's promise.
-    if session::within_sent_extension() && unsafe { is_of_origin(desc) } {
+    if session::within_sent_extension()
+        && !session::within_sent_query()
+        && unsafe { is_of_origin(desc) }
+    {
         message::log(&trigger_rows::MESSAGE);
         statement_stack::begin(Running { sent_query: Some(desc.addr()), ..Running::default() });
     }

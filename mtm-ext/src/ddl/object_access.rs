@@ -142,6 +142,9 @@ extern "C-unwind" fn note(
     if class != pg_sys::RelationRelationId {
         return others(access, class, object);
     }
+    if changes.contains(&access) || access == pg_sys::ObjectAccessType::OAT_TRUNCATE {
+        super::extension_triggers::refuse_if_written(object);
+    }
     match access {
         pg_sys::ObjectAccessType::OAT_POST_CREATE if sub == 0 => {
             touch(object, true);

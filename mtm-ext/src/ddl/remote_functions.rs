@@ -88,8 +88,9 @@ struct Begun {
 /// Sends the call to the other nodes if the query calls a listed function.
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn before(desc: *mut pg_sys::QueryDesc) -> Begun {
+    // Within a statement about an extension the other nodes come to the call by themselves.
     // SAFETY: the server's argument.
-    if !super::replicates() || !unsafe { calls_listed(desc) } {
+    if !super::replicates() || super::within_extension() || !unsafe { calls_listed(desc) } {
         return Begun { number: 0, query: desc };
     }
     // SAFETY: the server's argument.

@@ -13,9 +13,9 @@ pub(super) struct Within {
     /// That one was announced, and is not something that a remote function does.
     pub(super) announced_extension: bool,
     pub(super) script_statement: bool,
-    /// Other nodes execute that one because this session has sent it, and what runs is not within a query whose rows travel.
+    /// Other nodes execute that one because this session has sent it.
     pub(super) sent_extension: bool,
-    /// It is within such a query: see [`super::extension_triggers`].
+    /// A query within it, whose rows travel: see [`super::extension_triggers`].
     pub(super) sent_query: bool,
     /// The number of the innermost one whose changes are compared.
     pub(super) compared: Option<usize>,

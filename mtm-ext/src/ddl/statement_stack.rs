@@ -84,10 +84,10 @@ thread_local! {
 fn change<R>(work: impl FnOnce(&mut Vec<Entry>) -> R) -> R {
     RUNNING.with_borrow_mut(|all| {
         let result = work(all);
-        let sent = all.iter().map(|entry| &entry.running).rfind(|running| {
-            running.sent_query.is_some()
-                || running.of_extension && matches!(running.captured, Some(Captured::End))
-        });
+        let sent_query = all.iter().any(|entry| entry.running.sent_query.is_some());
+        let is_sent_extension = |Entry { running, .. }: &Entry| {
+            running.of_extension && matches!(running.captured, Some(Captured::End))
+        };
         session::set_within(session::Within {
             everywhere: all.iter().any(|entry| entry.running.everywhere),
             extension: all.iter().any(|entry| entry.running.of_extension),
@@ -95,8 +95,8 @@ fn change<R>(work: impl FnOnce(&mut Vec<Entry>) -> R) -> R {
                 running.of_extension && !running.updates_us && (running.is_of_origin || at == 0)
             }),
             script_statement: all.iter().any(|entry| entry.running.fires_in_script),
-            sent_extension: sent.is_some_and(|running| running.of_extension),
-            sent_query: sent.is_some_and(|running| !running.of_extension),
+            sent_extension: all.iter().any(is_sent_extension),
+            sent_query,
             compared: all.iter().rev().find_map(|entry| entry.running.compared),
         });
         let is_captured =

@@ -1,7 +1,7 @@
 //! Whether a function that runs now is one that each node calls by itself: see [`super::side_effects`].
 
 use super::applying::{self, Execution};
-use super::session;
+use super::{extension_triggers, session};
 use crate::pg::{shmem, sqlrun, xact};
 use crate::report;
 use crate::transaction::writes_past_cluster;
@@ -49,11 +49,13 @@ pub(super) fn refuses() -> bool {
 
 /// Whether what runs may be an event trigger, around an extension's script or a statement of it, for a role that may not
 /// write on one node. Every node fires it by itself, with a path of his: it may find a function of his under any name.
+/// So for any role once the trigger may take another course on each node.
 fn is_trigger_of_extension() -> bool {
-    may_be_trigger_of_extension() && !writes_past_cluster::may_write()
+    may_be_trigger_of_extension()
+        && (extension_triggers::has_diverged() || !writes_past_cluster::may_write())
 }
 
-/// The same for any role.
+/// The same, whoever he is.
 pub(super) fn may_be_trigger_of_extension() -> bool {
     session::within_extension()
         // SAFETY: a variable of the session.
@@ -114,6 +116,10 @@ pub(crate) fn check_setval() {
 /// The ERROR for a function that changes this.
 pub(crate) fn refuse(what: &str) -> ! {
     let (caller, hint) = match applying::running() || session::within_extension() {
+        true if extension_triggers::has_diverged() => (
+            "a schema change",
+            "While an extension is installed, an event trigger must do that before it writes to a table, or leave it to another one.",
+        ),
         true => (
             "a schema change",
             "Do it in a statement of its own, before or after the schema change.",

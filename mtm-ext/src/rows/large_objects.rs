@@ -248,7 +248,7 @@ pub fn made(object: Oid, has_own_rights: fn() -> bool) {
         return;
     }
     // SAFETY: a variable of the session. Each node executes scripts of extensions by itself.
-    let in_script = unsafe { pg_sys::creating_extension };
+    let in_script = unsafe { pg_sys::creating_extension } || ddl::within_extension();
     if guc::LARGE_OBJECTS.get() && !in_script && ddl::replicates() && are_known() {
         if is_chosen(object) && !crate::pg::sqlrun::is_superuser() {
             noted(|noted| noted.chosen.insert(object.to_u32()));
@@ -260,7 +260,12 @@ pub fn made(object: Oid, has_own_rights: fn() -> bool) {
         // The same query may make more.
         return choose_own_number();
     }
-    if is_watched() && !(crate::pg::sqlrun::is_superuser() && has_own_rights()) {
+    let may_keep = || {
+        crate::pg::sqlrun::is_superuser()
+            && has_own_rights()
+            && !ddl::extension_triggers::has_diverged()
+    };
+    if is_watched() && !may_keep() {
         refuse(object);
     }
     if writes_past_cluster::is_past() {

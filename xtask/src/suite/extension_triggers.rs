@@ -5,13 +5,16 @@ use super::checks;
 use super::failover::{all_online, go_on_without};
 use super::no_more_rights::{role, session_of};
 use crate::server::DATABASE;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 checks!("extension_triggers":
     a_log_is_the_same_on_all_nodes,
     also_for_an_ordinary_role,
     rows_that_are_rolled_back_stay_away,
     their_own_schema_changes_are_made_once,
+    a_script_writes_on_each_node,
+    nothing_depends_on_rows_that_come_later,
+    what_does_not_is_done_beside_them,
     a_returning_node_gets_the_log,
 );
 
@@ -22,15 +25,21 @@ fn prepare(a: &Arena, schema: &str) -> Result<()> {
         dir.join(format!("{schema}.control")),
         format!("default_version = '1'\ntrusted = true\nschema = {schema}\n"),
     )?;
-    std::fs::write(
-        dir.join(format!("{schema}--1.sql")),
-        "CREATE TABLE own(id int); INSERT INTO own VALUES (1);
-         CREATE VIEW shown AS TABLE own; INSERT INTO own VALUES (2)",
-    )?;
+    install_script(a, schema, "")?;
     let tables = "CREATE SCHEMA IF NOT EXISTS @;
         CREATE TABLE @.log(id serial PRIMARY KEY, at timestamptz DEFAULT clock_timestamp(), tag text);
         CREATE TABLE @.details(entry int REFERENCES @.log, chance float DEFAULT random())";
     a.run(1, &tables.replace('@', schema)).map(drop)
+}
+
+/// The same script with `more` at its end.
+fn install_script(a: &Arena, schema: &str, more: &str) -> Result<()> {
+    let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
+    let script = format!(
+        "CREATE TABLE own(id int); INSERT INTO own VALUES (1);
+         CREATE VIEW shown AS TABLE own; INSERT INTO own VALUES (2); {more}"
+    );
+    Ok(std::fs::write(dir.join(format!("{schema}--1.sql")), script)?)
 }
 
 /// Does `work` while a trigger of a superuser has this body.
@@ -114,7 +123,7 @@ fn their_own_schema_changes_are_made_once(a: &Arena) -> Result<()> {
     prepare(a, "et_makes")?;
     let body =
         "CREATE TABLE @.made(id serial PRIMARY KEY, at timestamptz DEFAULT clock_timestamp());
-        INSERT INTO @.made DEFAULT VALUES; CREATE TABLE @.result AS SELECT 1 AS id";
+        CREATE TABLE @.result AS SELECT 1 AS id; INSERT INTO @.made DEFAULT VALUES";
     for event in ["ddl_command_start", "ddl_command_end"] {
         let on = format!("{event} WHEN TAG IN ('CREATE EXTENSION')");
         with_trigger(a, "et_makes", &on, body, || a.run(2, "CREATE EXTENSION et_makes").map(drop))?;
@@ -129,6 +138,69 @@ fn their_own_schema_changes_are_made_once(a: &Arena) -> Result<()> {
         a.run(1, "DROP EXTENSION et_makes; DROP TABLE et_makes.made, et_makes.result")?;
     }
     Ok(())
+}
+
+/// Also in statements for which triggers fire.
+fn a_script_writes_on_each_node(a: &Arena) -> Result<()> {
+    prepare(a, "et_moves")?;
+    a.run(1, "CREATE TABLE et_moves.old AS SELECT 7 AS id")?;
+    let moves = "CREATE TABLE new AS WITH gone AS (DELETE FROM old RETURNING id) TABLE gone";
+    install_script(a, "et_moves", moves)?;
+    with_trigger(a, "et_moves", "ddl_command_end", LOGS, || {
+        a.run(2, "CREATE EXTENSION et_moves").map(drop)
+    })?;
+    a.expect("SELECT id, (SELECT count(*) FROM et_moves.old) FROM et_moves.new", "7,0")?;
+    has_logged(a, "et_moves", "CREATE TABLE;CREATE VIEW;CREATE TABLE AS;CREATE EXTENSION")
+}
+
+fn nothing_depends_on_rows_that_come_later(a: &Arena) -> Result<()> {
+    prepare(a, "et_later")?;
+    let grants = "GRANT SELECT ON @.own TO PUBLIC";
+    for (body, script) in [
+        (format!("{LOGS}; IF FOUND THEN {grants}; END IF"), ""),
+        (format!("{LOGS}; IF new_id IS NULL THEN {grants}; END IF"), ""),
+        (format!("IF EXISTS (TABLE @.log) THEN {grants}; END IF; {LOGS}"), ""),
+        (format!("{LOGS}; INSERT INTO @.own VALUES (new_id)"), ""),
+        (format!("TRUNCATE @.log CASCADE; {LOGS}"), ""),
+        ("INSERT INTO @.log(tag) VALUES (lo_from_bytea(0, 'x'))".to_owned(), ""),
+        (LOGS.to_owned(), "DELETE FROM details"),
+        (LOGS.to_owned(), "TRUNCATE details"),
+        (LOGS.to_owned(), "ALTER TABLE details RENAME TO older"),
+        (LOGS.to_owned(), "INSERT INTO own SELECT id FROM log"),
+    ] {
+        install_script(a, "et_later", script)?;
+        with_trigger(
+            a,
+            "et_later",
+            "ddl_command_end WHEN TAG IN ('CREATE TABLE', 'CREATE VIEW')",
+            &body,
+            || {
+                let error = a.on(2)?.refused("CREATE EXTENSION et_later")?;
+                ensure!(error.state == "0A000", "{script}: {error}");
+                Ok(())
+            },
+        )?;
+    }
+    Ok(())
+}
+
+/// Each call of the trigger is looked at by itself.
+fn what_does_not_is_done_beside_them(a: &Arena) -> Result<()> {
+    prepare(a, "et_beside")?;
+    a.run(
+        1,
+        &format!("CREATE FUNCTION @.logs(tg_tag text) RETURNS void LANGUAGE plpgsql AS $$ DECLARE new_id int; BEGIN {LOGS}; END $$")
+            .replace('@', "et_beside"),
+    )?;
+    let body = "IF tg_tag = 'CREATE VIEW' THEN GRANT SELECT ON @.shown TO PUBLIC; END IF;
+        PERFORM @.logs(tg_tag); NOTIFY @; PERFORM pg_notify('@', tg_tag)";
+    with_trigger(a, "et_beside", "ddl_command_end", body, || {
+        let session = a.on(2)?;
+        session.run("SET multimaster.remote_functions = 'et_beside.logs'")?;
+        Ok(session.run("CREATE EXTENSION et_beside").map(drop)?)
+    })?;
+    a.expect("SELECT has_table_privilege('public', 'et_beside.shown', 'SELECT')", "t")?;
+    has_logged(a, "et_beside", "CREATE TABLE;GRANT;CREATE VIEW;CREATE EXTENSION")
 }
 
 /// From the origin, or from a node that has left the queries out.

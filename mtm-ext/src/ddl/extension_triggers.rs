@@ -143,11 +143,11 @@ pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> 
         let entries = elements::<pg_sys::RangeTblEntry>((*plan).rtable);
         let mut tables = entries.into_iter().map(|entry| (*entry).relid);
         match tables.find(|table| is_written(*table)) {
-            Some(_) if is_in_trigger() => {
-                CALLS.with_borrow_mut(|all| {
-                    all.iter_mut().for_each(|call| call.has_diverged = true)
-                });
-            }
+            Some(_) if is_in_trigger() => CALLS.with_borrow_mut(|all| {
+                if let Some(call) = all.last_mut() {
+                    call.has_diverged = true;
+                }
+            }),
             Some(table) => refuse_if_written(table),
             None => {}
         }
@@ -160,11 +160,9 @@ pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> 
 /// # Safety
 /// It has been started, and will run.
 pub(crate) unsafe fn query_begins(desc: *const pg_sys::QueryDesc) {
+    let is_outermost = session::within_sent_extension() && !session::within_sent_query();
     // SAFETY: the caller's promise.
-    if session::within_sent_extension()
-        && !session::within_sent_query()
-        && unsafe { is_of_origin(desc) }
-    {
+    if is_outermost && unsafe { is_of_origin(desc) } {
         message::log(&trigger_rows::MESSAGE);
         statement_stack::begin(Running { sent_query: Some(desc.addr()), ..Running::default() });
     }

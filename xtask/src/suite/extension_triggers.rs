@@ -192,7 +192,8 @@ fn what_does_not_is_done_beside_them(a: &Arena) -> Result<()> {
         &format!("CREATE FUNCTION @.logs(tg_tag text) RETURNS void LANGUAGE plpgsql AS $$ DECLARE new_id int; BEGIN {LOGS}; END $$")
             .replace('@', "et_beside"),
     )?;
-    let body = "IF tg_tag = 'CREATE VIEW' THEN GRANT SELECT ON @.shown TO PUBLIC; END IF;
+    let body = "IF tg_tag = 'CREATE VIEW' THEN
+          GRANT INSERT ON @.shown TO PUBLIC; GRANT SELECT ON @.shown TO PUBLIC; END IF;
         PERFORM @.logs(tg_tag); NOTIFY @; PERFORM pg_notify('@', tg_tag)";
     with_trigger(a, "et_beside", "ddl_command_end", body, || {
         let session = a.on(2)?;
@@ -200,7 +201,7 @@ fn what_does_not_is_done_beside_them(a: &Arena) -> Result<()> {
         Ok(session.run("CREATE EXTENSION et_beside").map(drop)?)
     })?;
     a.expect("SELECT has_table_privilege('public', 'et_beside.shown', 'SELECT')", "t")?;
-    has_logged(a, "et_beside", "CREATE TABLE;GRANT;CREATE VIEW;CREATE EXTENSION")
+    has_logged(a, "et_beside", "CREATE TABLE;GRANT;GRANT;CREATE VIEW;CREATE EXTENSION")
 }
 
 /// From the origin, or from a node that has left the queries out.

@@ -32,6 +32,8 @@ thread_local! {
     static ROWS_FOLLOW: Cell<bool> = const { Cell::new(false) };
     /// Their tables so far.
     static TABLES: RefCell<Vec<Oid>> = const { RefCell::new(Vec::new()) };
+    /// Whether something of it was refused.
+    static WAS_REFUSED: Cell<bool> = const { Cell::new(false) };
     /// The innermost one is the last.
     static CALLS: RefCell<Vec<Call>> = const { RefCell::new(Vec::new()) };
 }
@@ -47,6 +49,25 @@ pub(super) fn flags() -> Flags {
 pub(super) fn statement_begins(flags: Flags) {
     ROWS_FOLLOW.set(flags.has(Flags::TRIGGER_ROWS));
     TABLES.take();
+    WAS_REFUSED.set(false);
+}
+
+/// Something is about to be refused, since it could come out differently on each node.
+pub(super) fn note_refusal() {
+    WAS_REFUSED.set(true);
+}
+
+/// On the origin, after such a statement: an ERROR if an exception handler has caught that. Other nodes may not be refused,
+/// and a trigger that was to protect a new table would have failed without a word.
+pub(super) fn check_refusals() {
+    if WAS_REFUSED.get() {
+        report::error(
+            PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+            "cannot install this extension in the same way on all nodes",
+            "Its script or an event trigger was refused a change, and has caught the error.",
+            "Disable the event trigger for this statement, or remove its exception handler to see what was refused.",
+        );
+    }
 }
 
 /// Whether such a statement is running.
@@ -114,6 +135,7 @@ fn is_written(table: Oid) -> bool {
 /// On the origin: an ERROR if a script uses such a table, or anybody alters or empties it.
 pub(super) fn refuse_if_written(table: Oid) {
     if is_written(table) && !applying::running() {
+        note_refusal();
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
             format!(

@@ -115,6 +115,7 @@ pub(crate) fn check_setval() {
 
 /// The ERROR for a function that changes this.
 pub(crate) fn refuse(what: &str) -> ! {
+    extension_triggers::note_refusal();
     let (caller, hint) = match applying::running() || session::within_extension() {
         true if extension_triggers::has_diverged() => (
             "a schema change",

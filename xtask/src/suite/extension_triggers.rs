@@ -165,6 +165,8 @@ fn nothing_depends_on_rows_that_come_later(a: &Arena) -> Result<()> {
         ("INSERT INTO @.log(tag) VALUES (lo_from_bytea(0, 'x'))".to_owned(), ""),
         (LOGS.to_owned(), "DELETE FROM details"),
         (LOGS.to_owned(), "TRUNCATE details"),
+        (LOGS.to_owned(), "DO 'BEGIN DELETE FROM details; EXCEPTION WHEN OTHERS THEN NULL; END'"),
+        (format!("{LOGS}; BEGIN {grants}; EXCEPTION WHEN OTHERS THEN NULL; END"), ""),
         (LOGS.to_owned(), "ALTER TABLE details RENAME TO older"),
         (LOGS.to_owned(), "INSERT INTO own SELECT id FROM log"),
     ] {

@@ -5,7 +5,7 @@
 
 use super::applying::{self, Execution};
 use super::retry_without_functions::{Kind, kind};
-use super::{describe, extension_triggers, skip_statement, watched};
+use super::{describe, skip_statement, trigger_calls, watched};
 use crate::pg::compat::server::{PLPGSQL_USE_COUNT, PLPGSQL_XMIN};
 use crate::pg::parse::bytes;
 use crate::pg::{catalog, rights, spi, xact};
@@ -116,7 +116,7 @@ unsafe extern "C-unwind" fn hook(
     // SAFETY: set once at load; the server's arguments. Nothing can fail between a begin and its end that is not reported.
     unsafe {
         if !begins {
-            extension_triggers::call_ends(function);
+            trigger_calls::call_ends(function);
         }
         if !begins && is_shared() {
             call_ends(function);
@@ -132,7 +132,7 @@ unsafe extern "C-unwind" fn hook(
             call_begins(function);
         }
         if begins && super::within_extension() {
-            extension_triggers::call_begins(function);
+            trigger_calls::call_begins(function);
         }
     }
 }

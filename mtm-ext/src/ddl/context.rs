@@ -1,7 +1,7 @@
 //! The context of a statement: who, when and under which settings.
 
 use super::impersonation::{self, Login};
-use super::settings::{Setting, always_travels, travels};
+use super::settings::{Setting, always_travels, is_of_library, travels};
 use super::{resets, tablespace, unlogged_as_logged};
 use crate::pg::catalog::role_name;
 use crate::pg::parse::{bytes, c_text};
@@ -292,12 +292,6 @@ fn set_by(
             false,
         )
     };
-}
-
-/// Whether a setting belongs to a library. The origin's session may not have loaded it, and then takes any
-/// value from anybody: the rights are checked where the library is.
-pub(crate) fn is_of_library(name: &[u8]) -> bool {
-    name.contains(&b'.')
 }
 
 /// Runs `work` under these settings. After an error the transaction's abort restores the old ones.

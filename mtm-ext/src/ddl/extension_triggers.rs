@@ -4,38 +4,23 @@
 //! and times on each. So its queries that write users' tables run on the origin alone, and their rows travel. Other nodes
 //! get them behind the script: whatever could depend on them before that is refused.
 
-use super::applying::{self, Execution};
 use super::statement_stack::{self, Running};
-use super::{emit, family, message, session, watched};
+use super::{applying, emit, family, message, session, trigger_calls, watched};
 use crate::pg::parse::{elements, written_relations};
 use crate::pg::session::writes;
 use crate::pg::sqlrun;
 use crate::report;
 use crate::transaction::writes_past_cluster::leads_to_replicated_rows;
-use core::cell::{Cell, RefCell};
+use core::cell::RefCell;
 use mtm_logrep::ddl::{Flags, Message};
 use mtm_logrep::trigger_rows;
 use mtm_node::protocol::Protocol;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
 
-/// A call of an event trigger's function that is under way.
-struct Call {
-    /// Where the server keeps what it knows of the function.
-    address: usize,
-    /// It has written or read a table whose rows follow: from here on it may take another course on each node.
-    has_diverged: bool,
-}
-
 thread_local! {
-    /// Whether the last statement that has gone to other nodes, or has come from one, has such rows follow.
-    static ROWS_FOLLOW: Cell<bool> = const { Cell::new(false) };
-    /// Their tables so far.
+    /// The tables of such rows so far.
     static TABLES: RefCell<Vec<Oid>> = const { RefCell::new(Vec::new()) };
-    /// Whether something of it was refused.
-    static WAS_REFUSED: Cell<bool> = const { Cell::new(false) };
-    /// The innermost one is the last.
-    static CALLS: RefCell<Vec<Call>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Those of a statement about an extension that is about to be sent.
@@ -47,69 +32,13 @@ pub(super) fn flags() -> Flags {
 
 /// Before a statement with these flags, also another node's.
 pub(super) fn statement_begins(flags: Flags) {
-    ROWS_FOLLOW.set(flags.has(Flags::TRIGGER_ROWS));
+    trigger_calls::statement_begins(flags.has(Flags::TRIGGER_ROWS));
     TABLES.take();
-    WAS_REFUSED.set(false);
-}
-
-/// Something is about to be refused, since it could come out differently on each node.
-pub(super) fn note_refusal() {
-    WAS_REFUSED.set(true);
-}
-
-/// On the origin, after such a statement: an ERROR if an exception handler has caught that. Other nodes may not be refused,
-/// and a trigger that was to protect a new table would have failed without a word.
-pub(super) fn check_refusals() {
-    if WAS_REFUSED.get() {
-        report::error(
-            PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
-            "cannot install this extension in the same way on all nodes",
-            "Its script or an event trigger was refused a change, and has caught the error.",
-            "Disable the event trigger for this statement, or remove its exception handler to see what was refused.",
-        );
-    }
-}
-
-/// Whether such a statement is running.
-fn rows_follow() -> bool {
-    ROWS_FOLLOW.get()
-        && (session::within_sent_extension()
-            || session::within_extension() && applying::execution() == Execution::Whole)
-}
-
-/// Whether the server has to tell of calls of this function. Inside a transaction.
-pub(super) fn is_watched(function: Oid) -> bool {
-    // SAFETY: a cache look-up of a function that the server has just found.
-    rows_follow() && unsafe { pg_sys::get_func_rettype(function) } == pg_sys::EVENT_TRIGGEROID
-}
-
-/// A call begins, of any function of which the server tells.
-///
-/// # Safety
-/// The server's description of it.
-#[pgrx::pg_guard]
-pub(super) unsafe extern "C-unwind" fn call_begins(function: *const pg_sys::FmgrInfo) {
-    // SAFETY: the caller's promise.
-    if is_watched(unsafe { (*function).fn_oid }) {
-        CALLS.with_borrow_mut(|all| {
-            all.push(Call { address: function.addr(), has_diverged: false })
-        });
-    }
-}
-
-/// It has ended, also by an error.
-pub(super) fn call_ends(function: *const pg_sys::FmgrInfo) {
-    CALLS.with_borrow_mut(|all| all.pop_if(|call| call.address == function.addr()));
-}
-
-/// Whether the running trigger may take another course on each node, and so must change nothing that each does itself.
-pub(crate) fn has_diverged() -> bool {
-    CALLS.with_borrow(|all| all.iter().any(|call| call.has_diverged))
 }
 
 /// Not while it runs the script of another extension.
 fn is_in_trigger() -> bool {
-    !CALLS.with_borrow(Vec::is_empty) && watched::may_be_trigger_of_extension()
+    trigger_calls::is_running() && watched::may_be_trigger_of_extension()
 }
 
 /// Whether a query runs on the origin alone. Not if it writes extensions' tables only: a script may go on to read them.
@@ -129,13 +58,15 @@ unsafe fn is_of_origin(desc: *const pg_sys::QueryDesc) -> bool {
 
 /// Whether other nodes may lack rows of this table by now.
 fn is_written(table: Oid) -> bool {
-    rows_follow() && !sqlrun::is_own() && TABLES.with_borrow(|all| all.contains(&table))
+    trigger_calls::rows_follow()
+        && !sqlrun::is_own()
+        && TABLES.with_borrow(|all| all.contains(&table))
 }
 
 /// On the origin: an ERROR if a script uses such a table, or anybody alters or empties it.
 pub(super) fn refuse_if_written(table: Oid) {
     if is_written(table) && !applying::running() {
-        note_refusal();
+        trigger_calls::note_refusal();
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
             format!(
@@ -165,11 +96,7 @@ pub(super) unsafe extern "C-unwind" fn skips(desc: *const pg_sys::QueryDesc) -> 
         let entries = elements::<pg_sys::RangeTblEntry>((*plan).rtable);
         let mut tables = entries.into_iter().map(|entry| (*entry).relid);
         match tables.find(|table| is_written(*table)) {
-            Some(_) if is_in_trigger() => CALLS.with_borrow_mut(|all| {
-                if let Some(call) = all.last_mut() {
-                    call.has_diverged = true;
-                }
-            }),
+            Some(_) if is_in_trigger() => trigger_calls::diverge(),
             Some(table) => refuse_if_written(table),
             None => {}
         }

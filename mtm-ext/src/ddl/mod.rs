@@ -117,6 +117,7 @@ mod temporary_schemas;
 mod temporary_trial;
 mod text_checks;
 mod touched_relations;
+pub(crate) mod trigger_calls;
 mod truncated_tables;
 mod trusted_constraints;
 mod two_phase_statements;
@@ -133,7 +134,7 @@ pub(crate) use applying::running as applies_statement;
 pub(crate) use applying::{drops_owned, has_session, replays, set_replays};
 pub(crate) use catalog_writes::warn as warn_of_catalog_write;
 pub(crate) use changed_objects::announce as announce_changes;
-pub(crate) use context::{is_of_library, set_for, statement as in_context, within};
+pub(crate) use context::{set_for, statement as in_context, within};
 pub(crate) use failed_try::clear_away as clear_failed_try;
 pub(crate) use if_exists::makes_no_table;
 pub(crate) use lent_schema::with_schema;
@@ -147,6 +148,7 @@ pub(crate) use sequence_holders::{emit_about, emit_about_new, emit_bound};
 pub(crate) use session::{
     everywhere, mark_replicable, replicates, share, within_extension, within_sent_query,
 };
+pub(crate) use settings::is_of_library;
 pub(crate) use skip_statement::{
     failed as failed_statement, replay_begins, tries_without_functions,
 };

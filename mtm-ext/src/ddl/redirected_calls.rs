@@ -46,7 +46,7 @@ unsafe extern "C-unwind" fn keep_whole(function: pg_sys::Oid) -> bool {
         || super::replay_timeout::is_timed(function)
         || super::compiled_functions::is_watched(function)
         || super::lent_schema::is_watched(function)
-        || super::extension_triggers::is_watched(function)
+        || super::trigger_calls::is_watched(function)
     {
         return true;
     }

@@ -2,7 +2,7 @@
 //! or database: a worker of another node has other values, so these travel.
 
 use super::applying::{self, Execution};
-use super::context::is_of_library;
+use super::settings::is_of_library;
 use crate::pg::parse::{bytes, c_text, tag};
 use core::cell::RefCell;
 use core::ffi::c_int;

@@ -99,3 +99,9 @@ pub(super) fn travels(setting: &Setting<'_>) -> bool {
 pub(super) fn always_travels(name: &str) -> bool {
     ALWAYS.contains(&name)
 }
+
+/// Whether a setting belongs to a library. The origin's session may not have loaded it, and then takes any
+/// value from anybody: the rights are checked where the library is.
+pub(crate) fn is_of_library(name: &[u8]) -> bool {
+    name.contains(&b'.')
+}

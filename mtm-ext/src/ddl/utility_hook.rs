@@ -493,7 +493,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
     if running.of_extension {
         crate::rows::large_objects::check_functions();
         if matches!(running.captured, Some(Captured::End)) {
-            super::extension_triggers::check_refusals();
+            super::trigger_calls::check_refusals();
         }
     }
     if (running.is_of_origin || applying::running()) && !running.is_part && guesses() {

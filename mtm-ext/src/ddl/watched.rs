@@ -1,7 +1,7 @@
 //! Whether a function that runs now is one that each node calls by itself: see [`super::side_effects`].
 
 use super::applying::{self, Execution};
-use super::{extension_triggers, session};
+use super::{session, trigger_calls};
 use crate::pg::{shmem, sqlrun, xact};
 use crate::report;
 use crate::transaction::writes_past_cluster;
@@ -52,7 +52,7 @@ pub(super) fn refuses() -> bool {
 /// So for any role once the trigger may take another course on each node.
 fn is_trigger_of_extension() -> bool {
     may_be_trigger_of_extension()
-        && (extension_triggers::has_diverged() || !writes_past_cluster::may_write())
+        && (trigger_calls::has_diverged() || !writes_past_cluster::may_write())
 }
 
 /// The same, whoever he is.
@@ -115,9 +115,9 @@ pub(crate) fn check_setval() {
 
 /// The ERROR for a function that changes this.
 pub(crate) fn refuse(what: &str) -> ! {
-    extension_triggers::note_refusal();
+    trigger_calls::note_refusal();
     let (caller, hint) = match applying::running() || session::within_extension() {
-        true if extension_triggers::has_diverged() => (
+        true if trigger_calls::has_diverged() => (
             "a schema change",
             "While an extension is installed, an event trigger must do that before it writes to a table, or leave it to another one.",
         ),

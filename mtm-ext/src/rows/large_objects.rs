@@ -261,9 +261,7 @@ pub fn made(object: Oid, has_own_rights: fn() -> bool) {
         return choose_own_number();
     }
     let may_keep = || {
-        crate::pg::sqlrun::is_superuser()
-            && has_own_rights()
-            && !ddl::extension_triggers::has_diverged()
+        crate::pg::sqlrun::is_superuser() && has_own_rights() && !ddl::trigger_calls::has_diverged()
     };
     if is_watched() && !may_keep() {
         refuse(object);

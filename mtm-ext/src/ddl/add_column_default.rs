@@ -7,7 +7,7 @@
 use super::effects::Effects;
 use super::{capture, captured, context, emit, temporary_dependencies};
 use crate::pg::catalog::has_value;
-use crate::pg::parse::{bytes, c_text, elements, literal, oids, tag};
+use crate::pg::parse::{bytes, c_text, commands, elements, literal, oids, tag};
 use crate::pg::spi::Spi;
 use crate::pg::{compat, rights, session};
 use crate::report;
@@ -16,24 +16,6 @@ use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
 use mtm_node::protocol::Protocol;
 use pgrx::pg_sys::{self, AlterTableType, NodeTag};
 use pgrx::{PgSqlErrorCode, ereport};
-
-/// The commands of this kind in an ALTER TABLE.
-///
-/// # Safety
-/// `stmt` is a utility statement.
-unsafe fn commands(
-    stmt: *const pg_sys::Node,
-    kind: AlterTableType::Type,
-) -> Vec<*mut pg_sys::AlterTableCmd> {
-    // SAFETY: the parser made the commands.
-    unsafe {
-        if tag(stmt) != NodeTag::T_AlterTableStmt {
-            return Vec::new();
-        }
-        let all = elements::<pg_sys::AlterTableCmd>((*stmt.cast::<pg_sys::AlterTableStmt>()).cmds);
-        all.into_iter().filter(|one| (**one).subtype == kind).collect()
-    }
-}
 
 /// The columns to which an ALTER TABLE gives a default, before it runs: the server changes the tree. If it adds one of
 /// them, what is computed is not the default that the column has afterwards.

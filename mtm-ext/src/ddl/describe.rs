@@ -171,9 +171,7 @@ pub(super) fn definition(class: Oid, oid: Oid) -> Vec<Vec<u8>> {
     let column = |class| unsafe { pg_sys::get_object_attnum_owner(class) };
     parts.extend(read(class, oid, column, |owner| [b"owner ", &role(owner)[..]].concat()));
     if class == pg_sys::RelationRelationId {
-        if catalog::class(oid, |class| class.relpersistence as u8)
-            == Some(pg_sys::RELPERSISTENCE_UNLOGGED)
-        {
+        if catalog::persistence(oid) == Some(pg_sys::RELPERSISTENCE_UNLOGGED) {
             parts.push(b"unlogged".to_vec());
         }
         columns(oid, &mut parts);

@@ -124,9 +124,7 @@ fn note_emptied(table: pg_sys::Oid) -> bool {
 
 /// Other nodes empty an unlogged table together with one that it refers to.
 pub(super) fn note_truncated(table: pg_sys::Oid) {
-    if catalog::class(table, |class| class.relpersistence as u8)
-        == Some(pg_sys::RELPERSISTENCE_UNLOGGED)
-    {
+    if catalog::persistence(table) == Some(pg_sys::RELPERSISTENCE_UNLOGGED) {
         note_emptied(table);
     }
 }
@@ -149,19 +147,13 @@ fn becomes_common(table: pg_sys::Oid) -> bool {
 /// A utility statement, inside a transaction.
 pub(super) unsafe fn warn_of_own_rows(stmt: *const pg_sys::Node) {
     let is_of_each = session::everywhere() || session::within_extension() && session::replicates();
-    // SAFETY: the node is read as what its tag says; its subcommands are AlterTableCmd nodes.
+    if !is_of_each || applying::running() {
+        return;
+    }
+    // SAFETY: the caller's promise; what has such a command is an ALTER TABLE.
     let table = unsafe {
-        if !is_of_each
-            || applying::running()
-            || parse::tag(stmt) != pg_sys::NodeTag::T_AlterTableStmt
-        {
-            return;
-        }
-        let alter = &*stmt.cast::<pg_sys::AlterTableStmt>();
-        let commands = parse::elements::<pg_sys::AlterTableCmd>(alter.cmds);
-        let logs =
-            commands.iter().any(|one| (**one).subtype == pg_sys::AlterTableType::AT_SetLogged);
-        logs.then(|| parse::look_up(alter.relation))
+        let logs = !parse::commands(stmt, pg_sys::AlterTableType::AT_SetLogged).is_empty();
+        logs.then(|| parse::look_up((*stmt.cast::<pg_sys::AlterTableStmt>()).relation))
     };
     let older = table.filter(|table| becomes_common(*table)).and_then(catalog::known_to_others);
     if let Some(Known { name, .. }) = older {

@@ -159,8 +159,7 @@ unsafe fn words(node: *mut pg_sys::Node) -> Vec<Word> {
 
 /// One that is unlogged stays so. Should that change before the statement has its lock, the nodes' comparison refuses it.
 fn is_logged(relation: pg_sys::Oid) -> bool {
-    catalog::class(relation, |class| class.relpersistence as u8)
-        == Some(pg_sys::RELPERSISTENCE_PERMANENT)
+    catalog::persistence(relation) == Some(pg_sys::RELPERSISTENCE_PERMANENT)
 }
 
 fn refuse() -> ! {

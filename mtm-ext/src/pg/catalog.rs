@@ -129,6 +129,11 @@ impl Known {
     }
 }
 
+/// Whether a relation is logged, unlogged or temporary. `None` if it is gone, for which the server's own look-up fails.
+pub fn persistence(relation: Oid) -> Option<u8> {
+    class(relation, |class| class.relpersistence as u8)
+}
+
 /// What is committed of a relation: this transaction may have given it another name, or its name to another one. `None`
 /// if it has made the relation. Inside a transaction.
 pub fn known_to_others(relation: Oid) -> Option<Known> {

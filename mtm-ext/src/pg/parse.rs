@@ -171,6 +171,24 @@ pub(crate) unsafe fn written_relations(
     }
 }
 
+/// The commands of this kind in an ALTER TABLE.
+///
+/// # Safety
+/// `stmt` is a utility statement.
+pub(crate) unsafe fn commands(
+    stmt: *const pg_sys::Node,
+    kind: pg_sys::AlterTableType::Type,
+) -> Vec<*mut pg_sys::AlterTableCmd> {
+    // SAFETY: the parser made the commands.
+    unsafe {
+        if tag(stmt) != pg_sys::NodeTag::T_AlterTableStmt {
+            return Vec::new();
+        }
+        let all = elements::<pg_sys::AlterTableCmd>((*stmt.cast::<pg_sys::AlterTableStmt>()).cmds);
+        all.into_iter().filter(|one| (**one).subtype == kind).collect()
+    }
+}
+
 /// Whether a statement is an EXPLAIN that runs its query.
 ///
 /// # Safety

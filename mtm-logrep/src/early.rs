@@ -8,7 +8,9 @@
 //! A subtransaction's changes lie between its begin and its end in the log, those of its own
 //! subtransactions among them. So when one is gone, what it had set is undone by forgetting it.
 
-use crate::ddl::Rows;
+use crate::ddl::{self, Rows};
+use crate::trigger_rows;
+use mtm_core::wire::DecodeError;
 
 /// What the origin remembers of a transaction in progress whose changes are being sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,9 +49,23 @@ impl Early {
         }
     }
 
-    /// Rows travel until the next end, whatever was said before ([`crate::trigger_rows`]).
-    pub fn let_travel(&mut self, subxid: u32) {
-        self.said.push((subxid, Rows::Ordinary));
+    /// Heeds what a message about DDL of this (sub)transaction says of the rows to come. Returns whether it travels.
+    ///
+    /// # Errors
+    /// When it is no message of our version.
+    pub fn heed(&mut self, subxid: u32, message: &[u8]) -> Result<bool, DecodeError> {
+        if message == trigger_rows::MESSAGE {
+            // Until the next end, whatever was said before.
+            self.said.push((subxid, Rows::Ordinary));
+            return Ok(false);
+        }
+        let (rows, travels) = ddl::peek(message)?;
+        // Whoever takes rewritten rows must know which are the last.
+        let travels = travels || self.rows() == Rows::WithRewritten;
+        if let Some(rows) = rows {
+            self.say(subxid, rows);
+        }
+        Ok(travels)
     }
 
     /// A change of this (sub)transaction cannot be shipped.
@@ -128,13 +144,24 @@ mod tests {
         let mut early = Early::new();
         early.say(1, Rows::None);
         let script = early.clone();
-        early.let_travel(1);
+        assert_eq!(early.heed(1, &trigger_rows::MESSAGE), Ok(false));
         assert_eq!(early.rows(), Rows::Ordinary);
         early.say(1, Rows::Ordinary);
         assert_eq!(early, script);
-        early.let_travel(2);
+        assert_eq!(early.heed(2, &trigger_rows::MESSAGE), Ok(false));
         early.retain(|subxid| subxid == 1);
         assert_eq!(early, script);
+    }
+
+    #[test]
+    fn an_end_travels_only_behind_rewritten_rows() {
+        let end = ddl::Message::End.encode();
+        for (rows, travels) in [(Rows::None, false), (Rows::WithRewritten, true)] {
+            let mut early = Early::new();
+            early.say(1, rows);
+            assert_eq!(early.heed(1, &end), Ok(travels));
+            assert_eq!(early, Early::new());
+        }
     }
 
     #[test]

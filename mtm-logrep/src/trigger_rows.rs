@@ -1,6 +1,6 @@
 //! Rows travel from here to the next [`crate::ddl::Message::End`], although the statement around them has said
 //! [`crate::ddl::Rows::None`]: an event trigger writes them while an extension is installed. See
-//! [`crate::early::Early::let_travel`].
+//! [`crate::early::Early::heed`].
 //!
 //! Payload of a transactional logical message with [`crate::ddl::PREFIX`]. Only its own node reads it:
 //!

@@ -8,11 +8,11 @@ use crate::pg::reorder_buffer as flags;
 use crate::rows::{Encoded, Unshippable};
 use core::ffi::c_int;
 use mtm_core::{Gid, Lsn};
-use mtm_logrep::ddl::{self, Rows};
+use mtm_logrep::ddl::Rows;
+use mtm_logrep::early::Early;
 use mtm_logrep::journal::{self, UserPrepared};
 use mtm_logrep::row::RowWriter;
 use mtm_logrep::stream::StreamMessage;
-use mtm_logrep::trigger_rows;
 use pgrx::pg_sys;
 
 /// A piece is sent when it has this many bytes.
@@ -64,23 +64,16 @@ pub(super) unsafe fn encode_row(
 
 /// Appends a message about DDL, if it travels, and heeds what it says of the rows to come.
 pub(super) fn take_ddl(plugin: &mut Plugin, content: &[u8]) {
-    if content == trigger_rows::MESSAGE {
-        return plugin.said.let_travel(0);
+    // What was rolled back is not replayed, so all belongs to one transaction.
+    if heed_ddl(&mut plugin.said, 0, content) {
+        RowWriter::new(&mut plugin.buffer).ddl(content);
     }
-    match ddl::peek(content) {
-        Ok((rows, travels)) => {
-            // Whoever takes rewritten rows must know which are the last.
-            let travels = travels || plugin.said.rows() == Rows::WithRewritten;
-            if let Some(rows) = rows {
-                // What was rolled back is not replayed, so all belongs to one transaction.
-                plugin.said.say(0, rows);
-            }
-            if travels {
-                RowWriter::new(&mut plugin.buffer).ddl(content);
-            }
-        }
-        Err(error) => pgrx::error!("malformed DDL message in the WAL: {error}"),
-    }
+}
+
+/// [`Early::heed`]; an ERROR if the message is malformed.
+pub(super) fn heed_ddl(said: &mut Early, subxid: u32, content: &[u8]) -> bool {
+    said.heed(subxid, content)
+        .unwrap_or_else(|error| pgrx::error!("malformed DDL message in the WAL: {error}"))
 }
 
 /// Reads the note that a user's transaction is user-prepared.

@@ -8,7 +8,7 @@
 use super::locks;
 use super::memory::{self, give_back};
 use super::shared::{
-    Context, PIECE_BYTES, Txn, encode_row, mark_commit, plugin, send, send_unavailable,
+    Context, PIECE_BYTES, Txn, encode_row, heed_ddl, mark_commit, plugin, send, send_unavailable,
     take_marker, write,
 };
 use super::state::Plugin;
@@ -18,7 +18,7 @@ use core::ffi::{CStr, c_char, c_int};
 use mtm_logrep::announcement::{
     DDL_PREFIX, LOCK_PREFIX, MARKER_PREFIX, NOTIFY_PREFIX, USER_PREFIX,
 };
-use mtm_logrep::ddl::{self, Rows};
+use mtm_logrep::ddl::Rows;
 use mtm_logrep::row::RowWriter;
 use mtm_logrep::stream::{Children, StreamMessage};
 use pgrx::pg_sys;
@@ -298,29 +298,16 @@ unsafe fn append_message(
             return;
         }
         let subxid = speaker(txn);
-        if content == mtm_logrep::trigger_rows::MESSAGE {
-            return plugin.streams.current().let_travel(subxid);
-        }
-        match ddl::peek(content) {
-            Ok((rows, travels)) => {
-                // As in `take_ddl`.
-                let travels = travels || plugin.streams.current().rows() == Rows::WithRewritten;
-                if let Some(rows) = rows {
-                    plugin.streams.current().say(subxid, rows);
-                }
-                if travels {
-                    speak_of(plugin, subxid);
-                    RowWriter::new(&mut plugin.buffer).ddl(content);
-                    plugin.encoder.heed(content);
-                    if plugin.encoder.signs() {
-                        plugin.streams.signed.insert(plugin.streams.current);
-                    }
-                    if plugin.buffer.len() >= PIECE_BYTES {
-                        send_part(ctx);
-                    }
-                }
+        if heed_ddl(plugin.streams.current(), subxid, content) {
+            speak_of(plugin, subxid);
+            RowWriter::new(&mut plugin.buffer).ddl(content);
+            plugin.encoder.heed(content);
+            if plugin.encoder.signs() {
+                plugin.streams.signed.insert(plugin.streams.current);
             }
-            Err(error) => pgrx::error!("malformed DDL message in the WAL: {error}"),
+            if plugin.buffer.len() >= PIECE_BYTES {
+                send_part(ctx);
+            }
         }
     }
 }

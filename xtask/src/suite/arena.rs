@@ -1,6 +1,6 @@
 //! What a check has in its hands: the cluster and short ways to ask all nodes.
 
-use crate::artefacts::Profile;
+use crate::artefacts::{self, Profile};
 use crate::cluster::{Cluster, Order};
 use crate::server::Life;
 use crate::session::{Rows, Session, SqlError};
@@ -110,6 +110,12 @@ impl Arena {
             shorten(&answer)
         );
         Ok(())
+    }
+
+    /// Gives all nodes a control file or a script of an extension.
+    pub(super) fn extension_file(&self, name: &str, text: &str) -> Result<()> {
+        let path = artefacts::extensions(&self.cluster.dir.join("tree")).join(name);
+        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Whether the servers were built with this (`--with-libxml`), which not every package is. If not,

@@ -4,7 +4,6 @@
 use super::arena::{Arena, is_retryable};
 use super::checks;
 use super::on_the_side::owner;
-use crate::artefacts::extensions;
 use crate::cluster::Kind;
 use crate::server::DATABASE;
 use crate::session::{Rows, SqlError};
@@ -255,10 +254,9 @@ fn enums_of_extensions(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    let dir = extensions(&a.cluster.dir.join("tree"));
-    std::fs::write(dir.join("chosen.control"), "default_version = '1'\n")?;
-    std::fs::write(
-        dir.join("chosen--1.sql"),
+    a.extension_file("chosen.control", "default_version = '1'\n")?;
+    a.extension_file(
+        "chosen--1.sql",
         "CREATE TYPE cn AS ENUM ('one', 'two', 'three');
          CREATE TABLE cnh(c cn DEFAULT 'two' CHECK (c <> 'three'), id serial) PARTITION BY HASH (c);
          CREATE TABLE cnh_0 PARTITION OF cnh FOR VALUES WITH (MODULUS 2, REMAINDER 0);
@@ -266,7 +264,7 @@ fn enums_of_extensions(a: &Arena) -> Result<()> {
          CREATE INDEX ON cnh(id);
          INSERT INTO cnh VALUES ('one')",
     )?;
-    std::fs::write(dir.join("chosen--1--2.sql"), "ALTER TYPE cn ADD VALUE 'four' BEFORE 'two'")?;
+    a.extension_file("chosen--1--2.sql", "ALTER TYPE cn ADD VALUE 'four' BEFORE 'two'")?;
     a.run(2, "CREATE TEMP TABLE x(a serial)")?;
     during(a, "CREATE TABLE cnh_id_idx(i int)", "CREATE EXTENSION chosen")?;
     a.run(3, "ALTER EXTENSION chosen UPDATE TO '2'")?;

@@ -20,10 +20,9 @@ checks!("extension_triggers":
 
 /// `@` stands for the schema. The script of extension `@` fills a table, of which no row must arrive twice.
 fn prepare(a: &Arena, schema: &str) -> Result<()> {
-    let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
-    std::fs::write(
-        dir.join(format!("{schema}.control")),
-        format!("default_version = '1'\ntrusted = true\nschema = {schema}\n"),
+    a.extension_file(
+        &format!("{schema}.control"),
+        &format!("default_version = '1'\ntrusted = true\nschema = {schema}\n"),
     )?;
     install_script(a, schema, "")?;
     let tables = "CREATE SCHEMA IF NOT EXISTS @;
@@ -34,12 +33,11 @@ fn prepare(a: &Arena, schema: &str) -> Result<()> {
 
 /// The same script with `more` at its end.
 fn install_script(a: &Arena, schema: &str, more: &str) -> Result<()> {
-    let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
     let script = format!(
         "CREATE TABLE own(id int); INSERT INTO own VALUES (1);
          CREATE VIEW shown AS TABLE own; INSERT INTO own VALUES (2); {more}"
     );
-    Ok(std::fs::write(dir.join(format!("{schema}--1.sql")), script)?)
+    a.extension_file(&format!("{schema}--1.sql"), &script)
 }
 
 /// Does `work` while a trigger of a superuser has this body.

@@ -390,10 +390,9 @@ fn extension_scripts_make_rows(a: &Arena) -> Result<()> {
     if a.cluster.kind != crate::cluster::Kind::Multimaster {
         return Ok(());
     }
-    let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
-    std::fs::write(dir.join("probe.control"), "default_version = '1'\n")?;
-    std::fs::write(
-        dir.join("probe--1.sql"),
+    a.extension_file("probe.control", "default_version = '1'\n")?;
+    a.extension_file(
+        "probe--1.sql",
         "CREATE TABLE probe_rows(id serial PRIMARY KEY, v int);
          CREATE SEQUENCE probe_seq;
          SELECT setval('probe_seq', 100);
@@ -401,9 +400,7 @@ fn extension_scripts_make_rows(a: &Arena) -> Result<()> {
          SELECT setval('probe_rows_id_seq', 5);
          UPDATE probe_rows SET v = 0 WHERE id = 3;",
     )?;
-    std::fs::write(
-        dir.join("probe--1--2.sql"),
-        "SELECT setval('probe_seq', 200); INSERT INTO probe_rows VALUES (6, 6); DELETE FROM probe_rows WHERE id = 1;",
+    a.extension_file("probe--1--2.sql", "SELECT setval('probe_seq', 200); INSERT INTO probe_rows VALUES (6, 6); DELETE FROM probe_rows WHERE id = 1;",
     )?;
     a.run(2, "CREATE EXTENSION probe")?;
     a.expect("SELECT count(*), sum(v) FROM probe_rows", "5,12")?;
@@ -479,10 +476,9 @@ fn errors_caught_by_a_script(a: &Arena) -> Result<()> {
 
 /// Node 1 executes one, and all nodes have what it leaves when that has been done, too.
 pub(super) fn catch_in_a_script(a: &Arena, then: impl FnOnce() -> Result<()>) -> Result<()> {
-    let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
-    std::fs::write(dir.join("caught.control"), "default_version = '1'\n")?;
-    std::fs::write(
-        dir.join("caught--1.sql"),
+    a.extension_file("caught.control", "default_version = '1'\n")?;
+    a.extension_file(
+        "caught--1.sql",
         "DO $$ BEGIN
            CREATE TABLE caught_kept(id int PRIMARY KEY);
            BEGIN

@@ -3,7 +3,6 @@
 
 use super::arena::Arena;
 use super::checks;
-use crate::artefacts::extensions;
 use crate::cluster::Kind;
 use crate::host::client;
 use crate::server::DATABASE;
@@ -354,17 +353,16 @@ fn extension_scripts_with_temporary_tables(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    let dir = extensions(&a.cluster.dir.join("tree"));
-    std::fs::write(dir.join("keeper.control"), "default_version = '1'\n")?;
-    std::fs::write(
-        dir.join("keeper--1.sql"),
+    a.extension_file("keeper.control", "default_version = '1'\n")?;
+    a.extension_file(
+        "keeper--1.sql",
         "CREATE TABLE keeper_rows(id int PRIMARY KEY);
          CREATE TEMP TABLE keeper_left(t text, n serial PRIMARY KEY);
          INSERT INTO keeper_left(t) SELECT repeat(g::text, 500) FROM generate_series(1, 100) g;
          INSERT INTO keeper_rows SELECT n FROM pg_temp.keeper_left;",
     )?;
-    std::fs::write(
-        dir.join("keeper--1--2.sql"),
+    a.extension_file(
+        "keeper--1--2.sql",
         "CREATE TEMP TABLE keeper_keep AS SELECT * FROM keeper_rows;
          CREATE TEMPORARY VIEW keeper_view AS SELECT max(id) AS id FROM keeper_keep;
          CREATE FUNCTION pg_temp.keeper_f(int) RETURNS int LANGUAGE sql AS 'SELECT $1 * 2';

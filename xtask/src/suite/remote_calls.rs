@@ -154,9 +154,8 @@ fn reset_leads_where_it_does_for_the_caller(a: &Arena) -> Result<()> {
         "Asia/Tokyo set set;Asia/Tokyo rc_resets set;Asia/Tokyo rc_resets stored;Asia/Tokyo rc_resets stored",
     )?;
 
-    let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
-    std::fs::write(dir.join("resets.control"), "default_version = '1'\nsuperuser = false\n")?;
-    std::fs::write(dir.join("resets--1.sql"), format!("RESET ALL; {note}"))?;
+    a.extension_file("resets.control", "default_version = '1'\nsuperuser = false\n")?;
+    a.extension_file("resets--1.sql", &format!("RESET ALL; {note}"))?;
     a.run(1, &format!("GRANT CREATE ON DATABASE {DATABASE} TO rc_resets"))?;
     session.run("SET TIME ZONE 'Europe/Oslo'; CREATE EXTENSION resets SCHEMA rc_resets")?;
     session.run("DROP EXTENSION resets")?;

@@ -523,12 +523,9 @@ fn a_failed_try_leaves_no_names(a: &Arena) -> Result<()> {
 
 /// A statement may need one, as `SECURITY LABEL` does its provider.
 fn libraries_of_sessions_are_loaded(a: &Arena) -> Result<()> {
-    let (dir, port) =
-        (crate::artefacts::extensions(&a.cluster.dir.join("tree")), a.cluster.node(3)?.port);
-    std::fs::write(dir.join("needy.control"), "default_version = '1'\n")?;
-    std::fs::write(
-        dir.join("needy--1.sql"),
-        format!(
+    let port = a.cluster.node(3)?.port;
+    a.extension_file("needy.control", "default_version = '1'\n")?;
+    a.extension_file("needy--1.sql", &format!(
             "SELECT current_setting('auto_explain.log_format') WHERE current_setting('port') = '{port}'"
         ),
     )?;

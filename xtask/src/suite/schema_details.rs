@@ -52,7 +52,6 @@ fn columns_of_another_model(a: &Arena) -> Result<()> {
 
 /// Gives the nodes an extension with several versions.
 pub(super) fn install_scripts(a: &Arena) -> Result<()> {
-    let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
     for (ending, text) in [
         (".control", "default_version = '2'"),
         ("--1.sql", ""),
@@ -73,7 +72,7 @@ pub(super) fn install_scripts(a: &Arena) -> Result<()> {
             "ALTER TYPE e RENAME VALUE 'a' TO 'z'; ALTER TYPE e RENAME VALUE 'b' TO 'a';",
         ),
     ] {
-        std::fs::write(dir.join(format!("sr_script{ending}")), text)?;
+        a.extension_file(&format!("sr_script{ending}"), text)?;
     }
     Ok(())
 }

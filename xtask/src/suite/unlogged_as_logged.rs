@@ -110,10 +110,9 @@ fn older_tables_stay_as_they_are(a: &Arena) -> Result<()> {
 
 /// There it counts as it was at the beginning: each node might be reset to another value.
 fn also_in_what_each_node_executes(a: &Arena) -> Result<()> {
-    let dir = crate::artefacts::extensions(&a.cluster.dir.join("tree"));
-    std::fs::write(dir.join("throttle.control"), "default_version = '1'\n")?;
-    std::fs::write(
-        dir.join("throttle--1.sql"),
+    a.extension_file("throttle.control", "default_version = '1'\n")?;
+    a.extension_file(
+        "throttle--1.sql",
         "RESET multimaster.unlogged_as_logged; CREATE UNLOGGED TABLE scripted(id int)",
     )?;
     let session = within(a, 3, "ul_each")?;

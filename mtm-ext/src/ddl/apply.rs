@@ -279,7 +279,7 @@ fn execute(s: &Statement) {
         // SAFETY: a fresh tree of the parser.
         unsafe {
             lock_holders::lock_written_by_name((*raw).stmt);
-            lock_holders::lock_table_of_index((*raw).stmt);
+            lock_holders::lock_table_of_part((*raw).stmt);
         }
     }
     // SAFETY: a fresh tree of the parser, within its context.

@@ -179,7 +179,7 @@ unsafe extern "C-unwind" fn before(
         let looked = attempt(|| unsafe {
             if guesses() {
                 // Before the index's definition: who has the table may go on to that.
-                indexed = lock_holders::enter_table_of_index((*pstmt).utilityStmt);
+                indexed = lock_holders::enter_table_of_part((*pstmt).utilityStmt);
             }
             lock_holders::await_changes_elsewhere((*pstmt).utilityStmt);
             Running::default()
@@ -609,7 +609,7 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
         xact::keeping_locks(|| super::adjustments::make(&touched, true));
     }
     changed_objects::cut(changed);
-    running.indexed.into_iter().for_each(lock_holders::leave_table_of_index);
+    running.indexed.into_iter().for_each(lock_holders::leave_table_of_part);
 }
 
 /// Before a statement that changes which values of a sequence belong to which node.

@@ -5,6 +5,7 @@ use super::arena::{Arena, flat};
 use super::checks;
 use super::concurrently::{comes_true, writer};
 use super::row_waits::while_waits;
+use super::value_waits::{fails, follows};
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
@@ -21,6 +22,12 @@ checks!("lock_extent":
     a_new_partition_waits_for_what_it_refers_to_first,
     children_are_written_beside_a_change_of_their_parent,
     rows_are_written_beside_a_domain_that_asks_no_more,
+    a_foreign_key_takes_over_that_of_a_partition,
+    an_index_that_becomes_valid_locks_the_table_above,
+    a_primary_key_of_the_parent_alone_looks_at_partitions,
+    a_field_of_another_type_locks_the_tables_that_check_it,
+    a_policy_goes_with_the_last_of_its_roles,
+    all_in_a_tablespace_are_locked,
 );
 
 /// A partitioned table and one that is inherited from, each with all that can be changed.
@@ -315,4 +322,126 @@ fn rows_are_written_beside_a_domain_that_asks_no_more(a: &Arena) -> Result<()> {
         a.run(2, &format!("INSERT INTO le_counted(v) VALUES ({value})"))?;
     }
     a.expect("SELECT count(*), count(v), sum(v) FROM le_counted", "24,22,25")
+}
+
+/// The partition's key loses its triggers there. So a large table gets a foreign key: each partition first.
+fn a_foreign_key_takes_over_that_of_a_partition(a: &Arena) -> Result<()> {
+    let tables = "CREATE SCHEMA @; CREATE TABLE @.users(id int PRIMARY KEY); CREATE TABLE @.shops(id int PRIMARY KEY);
+        CREATE TABLE @.orders(buyer int, seller int) PARTITION BY LIST (buyer);
+        CREATE TABLE @.middle PARTITION OF @.orders DEFAULT PARTITION BY LIST (buyer);
+        CREATE TABLE @.leaf PARTITION OF @.middle (FOREIGN KEY (buyer) REFERENCES @.users) DEFAULT";
+    a.run(1, &tables.replace('@', "le_taken"))?;
+    let changes = [
+        "ALTER TABLE @.orders ADD FOREIGN KEY (buyer) REFERENCES @.users",
+        "ALTER TABLE @.orders ADD FOREIGN KEY (buyer) REFERENCES @.users ON DELETE CASCADE",
+        "ALTER TABLE @.orders ADD FOREIGN KEY (buyer) REFERENCES @.users DEFERRABLE",
+        "ALTER TABLE @.orders ADD FOREIGN KEY (seller) REFERENCES @.users",
+        "ALTER TABLE @.orders ADD FOREIGN KEY (buyer) REFERENCES @.shops",
+        "ALTER TABLE @.leaf ADD FOREIGN KEY (buyer) REFERENCES @.users",
+    ];
+    lock_the_same(a, "le_taken", &changes)
+}
+
+/// Not before the last partition has its index.
+fn an_index_that_becomes_valid_locks_the_table_above(a: &Arena) -> Result<()> {
+    let tables = "CREATE SCHEMA @; CREATE SCHEMA @_top;
+        CREATE TABLE @_top.top(id int) PARTITION BY LIST (id);
+        CREATE TABLE @_top.upper PARTITION OF @_top.top DEFAULT PARTITION BY LIST (id);
+        CREATE TABLE @.lower PARTITION OF @_top.upper DEFAULT PARTITION BY LIST (id);
+        CREATE TABLE @.one PARTITION OF @.lower FOR VALUES IN (1); CREATE INDEX of_one ON @.one(id);
+        CREATE TABLE @.two PARTITION OF @.lower FOR VALUES IN (2); CREATE INDEX of_two ON @.two(id);
+        CREATE INDEX of_top ON ONLY @_top.top(id); CREATE INDEX of_upper ON ONLY @_top.upper(id);
+        CREATE INDEX of_lower ON ONLY @.lower(id);
+        ALTER INDEX @_top.of_top ATTACH PARTITION @_top.of_upper; ALTER INDEX @_top.of_upper ATTACH PARTITION @.of_lower";
+    a.run(1, &tables.replace('@', "le_valid"))?;
+    let attach = "ALTER INDEX le_valid.of_lower ATTACH PARTITION le_valid";
+    let reader = writer(a, 2, "LOCK ONLY le_valid_top.upper IN ACCESS SHARE MODE")?;
+    // The second time there is nothing to do.
+    (0..2).try_for_each(|_| {
+        a.run(1, &format!("SET lock_timeout = '5s'; {attach}.of_one")).map(drop)
+    })?;
+    // Newer servers give that lock back at once.
+    reader.run("COMMIT; BEGIN; LOCK ONLY le_valid_top.top IN ACCESS SHARE MODE")?;
+    let (changer, ends) = (a.on(1)?, || Ok(reader.run("COMMIT").map(drop)?));
+    while_waits(a, 1, &changer, &format!("BEGIN; {attach}.of_two"), ends)??;
+    Ok(changer.run("COMMIT").map(drop)?)
+}
+
+/// Not for a column without nulls, as in a dump.
+fn a_primary_key_of_the_parent_alone_looks_at_partitions(a: &Arena) -> Result<()> {
+    let tables =
+        "CREATE SCHEMA @; CREATE TABLE @.parent(id int NOT NULL, v int) PARTITION BY LIST (id);
+        CREATE TABLE @.part PARTITION OF @.parent (v NOT NULL) DEFAULT";
+    a.run(1, &tables.replace('@', "le_only"))?;
+    let changes = [
+        "ALTER TABLE ONLY @.parent ADD PRIMARY KEY (id)",
+        "ALTER TABLE ONLY @.parent ADD UNIQUE (id, v)",
+        "ALTER TABLE ONLY @.parent ADD PRIMARY KEY (id, v)",
+    ];
+    lock_the_same(a, "le_only", &changes)
+}
+
+fn a_field_of_another_type_locks_the_tables_that_check_it(a: &Arena) -> Result<()> {
+    let tables = "CREATE SCHEMA @; CREATE TABLE @.shape(a int, b int);
+        CREATE FUNCTION @.parsed(text) RETURNS @.shape LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN NULL; END';
+        CREATE TABLE @.texts(v text CHECK ((@.parsed(v)).a > 0)); CREATE TABLE @.heir() INHERITS (@.texts)";
+    a.run(1, &tables.replace('@', "le_checked"))?;
+    let changes =
+        ["ALTER TABLE @.shape ALTER b TYPE bigint", "ALTER TABLE @.shape ALTER a TYPE bigint"];
+    lock_the_same(a, "le_checked", &changes)
+}
+
+fn a_policy_goes_with_the_last_of_its_roles(a: &Arena) -> Result<()> {
+    let tables = "CREATE SCHEMA @; CREATE ROLE @_one; CREATE ROLE @_two; CREATE ROLE @_stays;
+        CREATE TABLE @.loses(); CREATE POLICY theirs ON @.loses TO @_one, @_two USING (true);
+        CREATE TABLE @.keeps(); CREATE POLICY theirs ON @.keeps TO @_one, @_stays USING (true)";
+    a.run(1, &tables.replace('@', "le_shared"))?;
+    lock_the_same(a, "le_shared", &["DROP OWNED BY @_one, @_two"])
+}
+
+fn all_in_a_tablespace_are_locked(a: &Arena) -> Result<()> {
+    // Each node has its own.
+    let on_all = |sql: &str| {
+        (1..=3).try_for_each(|node| {
+            let session = a.on(node)?;
+            session.run("SET allow_in_place_tablespaces = on")?;
+            let has =
+                session.one("SELECT count(*) FROM pg_tablespace WHERE spcname = 'le_space'")?;
+            if (has == "1") == sql.starts_with("DROP") {
+                session.run(sql)?;
+            }
+            anyhow::Ok(())
+        })
+    };
+    on_all("CREATE TABLESPACE le_space LOCATION ''")?;
+    let tables = "CREATE SCHEMA @; CREATE ROLE @_role; CREATE ROLE @_stranger;
+        CREATE TABLE @.moved(id int PRIMARY KEY USING INDEX TABLESPACE @) TABLESPACE @;
+        CREATE TABLE @.his() TABLESPACE @; CREATE TABLE @.stays();
+        ALTER TABLE @.his OWNER TO @_role; ALTER TABLE @.stays OWNER TO @_role";
+    a.run(1, &tables.replace('@', "le_space"))?;
+    let changes = [
+        "ALTER TABLE ALL IN TABLESPACE @ SET TABLESPACE pg_default",
+        "ALTER TABLE ALL IN TABLESPACE @ OWNED BY @_role SET TABLESPACE pg_default",
+        "ALTER TABLE ALL IN TABLESPACE pg_default OWNED BY @_role SET TABLESPACE @",
+    ];
+    let locked = lock_the_same(a, "le_space", &changes).and_then(|()| {
+        let (reader, all) =
+            (writer(a, 2, "TABLE le_space.moved")?, changes[0].replace('@', "le_space"));
+        fails(&a.on(1)?, &format!("{all} NOWAIT"), "55006")?;
+        fails(
+            &a.on(1)?,
+            &format!("SET ROLE le_space_stranger; SET lock_timeout = '2s'; {all}"),
+            "42501",
+        )?;
+        let (own, limit) = (writer(a, 2, "TABLE le_space.stays")?, "SET lock_timeout = '2s'");
+        let his = changes[2].replace('@', "le_space");
+        fails(&a.on(1)?, &format!("SET ROLE le_space_role; {limit}; {his}"), "42501")?;
+        own.run("COMMIT")?;
+        fails(&a.on(1)?, &format!("{limit}; {}", all.replace("pg_default", "pg_global")), "22023")?;
+        reader.run("COMMIT")?;
+        follows(a, &all.replacen("TABLE", "INDEX", 1), "INSERT INTO le_space.moved VALUES (1)")
+    });
+    a.run(1, "DROP SCHEMA le_space CASCADE")?;
+    on_all("DROP TABLESPACE le_space")?;
+    locked
 }

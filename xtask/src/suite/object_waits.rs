@@ -6,7 +6,7 @@ use super::concurrently::{comes_true, during};
 use super::failing::admin;
 use super::on_the_side::owner;
 use super::row_waits::{table, while_waits};
-use super::value_waits::follows;
+use super::value_waits::{follows, passes};
 use crate::cluster::Kind;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
@@ -31,6 +31,12 @@ checks!("object_waits":
     a_detach_that_was_canceled,
     one_locker_of_a_deadlock_goes_on,
     a_locker_finds_the_grant_that_it_has_waited_for,
+    a_renamed_schema_locks_all_that_is_written_by_its_name,
+    an_index_to_cluster_on_is_waited_for,
+    altered_statistics_and_their_columns_wait_for_each_other,
+    what_comes_to_depend_on_an_extension_is_locked,
+    a_publication_and_its_member_are_dropped_in_turn,
+    indexes_of_a_table_are_locked_in_turn,
 );
 
 fn refreshes_follow_each_other(a: &Arena) -> Result<()> {
@@ -118,7 +124,11 @@ fn an_altered_index_leaves_its_table_unlocked(a: &Arena) -> Result<()> {
     one.run(INDEXED)?;
     for change in INDEX_CHANGES {
         one.run(&format!("BEGIN; {change}"))?;
-        a.run(1, "BEGIN; LOCK ow_indexed NOWAIT; COMMIT").context(change)?;
+        // That one has proxies for the table, which those of its node pass only after a wait.
+        let nowait = if change.contains("DEPENDS") { "" } else { "NOWAIT" };
+        let lock =
+            format!("BEGIN; SET LOCAL lock_timeout = '5s'; LOCK ow_indexed {nowait}; COMMIT");
+        a.run(1, &lock).context(change)?;
         one.run("COMMIT")?;
     }
     Ok(())
@@ -395,4 +405,124 @@ fn a_locker_finds_the_grant_that_it_has_waited_for(a: &Arena) -> Result<()> {
             "ALTER TABLE ow_raced ENABLE ROW LEVEL SECURITY",
         )
     })
+}
+
+/// One server locks nothing for it.
+fn a_renamed_schema_locks_all_that_is_written_by_its_name(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE SCHEMA ow_named; CREATE SEQUENCE ow_named.next; CREATE MATERIALIZED VIEW ow_named.kept AS SELECT 1;
+         CREATE TYPE ow_named.kind AS ENUM ('a'); CREATE TABLE ow_outside(id serial PRIMARY KEY, kind ow_named.kind)",
+    )?;
+    let rename = "ALTER SCHEMA ow_named RENAME TO ow_away; ALTER SCHEMA ow_away RENAME TO ow_named";
+    for write in [
+        "SELECT setval('ow_named.next', 100)",
+        "REFRESH MATERIALIZED VIEW ow_named.kept",
+        "INSERT INTO ow_outside(kind) VALUES ('a')",
+    ] {
+        follows(a, write, rename)?;
+        follows(a, rename, write)?;
+    }
+    Ok(())
+}
+
+fn an_index_to_cluster_on_is_waited_for(a: &Arena) -> Result<()> {
+    let (one, two, cluster) =
+        (a.on(1)?, a.on(2)?, "ALTER TABLE ow_indexed CLUSTER ON ow_indexed_v");
+    for change in INDEX_CHANGES {
+        for (first, second) in [(change, cluster), (cluster, change)] {
+            one.run(INDEXED)?;
+            follows(a, first, second)?;
+        }
+    }
+    // It has nothing of the index while it waits for the table.
+    one.run("BEGIN; COMMENT ON TABLE ow_indexed IS 'noted'")?;
+    let goes_on = || Ok(one.run("COMMENT ON INDEX ow_indexed_v IS 'first'; COMMIT").map(drop)?);
+    Ok(while_waits(a, 2, &two, cluster, goes_on)?.map(drop)?)
+}
+
+/// One server waits, too, and then may say "tuple concurrently updated".
+fn altered_statistics_and_their_columns_wait_for_each_other(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let anew = "DROP TABLE IF EXISTS ow_studied; CREATE TABLE ow_studied(a int, b int);
+        CREATE STATISTICS ow_study ON a, b FROM ow_studied";
+    let retype = "ALTER TABLE ow_studied ALTER b TYPE bigint";
+    for change in [
+        "ALTER STATISTICS ow_study SET STATISTICS 5",
+        "ALTER STATISTICS ow_study RENAME TO ow_survey",
+        "ALTER STATISTICS ow_study OWNER TO pg_monitor",
+        "COMMENT ON STATISTICS ow_study IS 'noted'",
+    ] {
+        for (first, second) in [
+            (change, "ALTER TABLE ow_studied DROP b"),
+            (change, "DROP TABLE ow_studied"),
+            (change, retype),
+            (retype, change),
+        ] {
+            a.run(3, anew)?;
+            follows(a, first, second)?;
+        }
+    }
+    Ok(())
+}
+
+fn what_comes_to_depend_on_an_extension_is_locked(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE ow_tied(id serial PRIMARY KEY); CREATE MATERIALIZED VIEW ow_tied_view AS SELECT 1;
+         CREATE FUNCTION ow_tied() RETURNS int RETURN 1;
+         CREATE TRIGGER idle BEFORE UPDATE ON ow_tied FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+    )?;
+    for (object, other) in [
+        ("TRIGGER idle ON public.ow_tied", "COMMENT ON TRIGGER idle ON ow_tied IS 'noted'"),
+        ("FUNCTION ow_tied", "COMMENT ON FUNCTION ow_tied IS 'noted'"),
+        ("MATERIALIZED VIEW ow_tied_view", "TABLE ow_tied_view"),
+        ("INDEX ow_tied_pkey", "TABLE ow_tied; INSERT INTO ow_tied DEFAULT VALUES"),
+    ] {
+        follows(a, &format!("ALTER {object} DEPENDS ON EXTENSION plpgsql"), other)?;
+        follows(a, other, &format!("ALTER {object} NO DEPENDS ON EXTENSION plpgsql"))?;
+    }
+    Ok(())
+}
+
+fn a_publication_and_its_member_are_dropped_in_turn(a: &Arena) -> Result<()> {
+    let anew = "CREATE SCHEMA ow_members; CREATE TABLE ow_member(id int PRIMARY KEY); CREATE TABLE ow_fellow();
+        CREATE PUBLICATION ow_published FOR TABLE ow_member WHERE (id > 0), ow_fellow, TABLES IN SCHEMA ow_members";
+    let rest = "DROP PUBLICATION IF EXISTS ow_published; DROP SCHEMA IF EXISTS ow_members;
+        DROP TABLE IF EXISTS ow_member, ow_fellow";
+    let (publication, table) = ("DROP PUBLICATION ow_published", "DROP TABLE ow_member");
+    for member in [table, "DROP SCHEMA ow_members"] {
+        for (first, second) in [(publication, member), (member, publication)] {
+            a.run(3, anew)?;
+            follows(a, first, second)?;
+            a.run(3, rest)?;
+        }
+    }
+    a.run(3, anew)?;
+    passes(a, table, "DROP TABLE ow_fellow")?;
+    a.run(3, rest).map(drop)
+}
+
+/// Both have waited for the table, and come to it in the same moment.
+fn indexes_of_a_table_are_locked_in_turn(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, &format!("{INDEXED}; CREATE INDEX ow_indexed_w ON ow_indexed(v)"))?;
+    let (one, two, holder) = (a.on(1)?, a.on(2)?, a.on(3)?);
+    for change in ["SET TABLESPACE pg_default", "NO DEPENDS ON EXTENSION plpgsql"] {
+        let [first, second] = ["v", "w"]
+            .map(|index| format!("BEGIN; ALTER INDEX ow_indexed_{index} {change}; COMMIT"));
+        holder.run("BEGIN; LOCK ow_indexed")?;
+        while_waits(a, 1, &one, &first, || {
+            let ended = while_waits(a, 2, &two, &second, || Ok(holder.run("COMMIT").map(drop)?));
+            Ok(ended?.map(drop)?)
+        })??;
+    }
+    Ok(())
 }

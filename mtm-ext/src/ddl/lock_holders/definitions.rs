@@ -57,19 +57,39 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
     }
 }
 
-/// Asks for the index that a statement drops CONCURRENTLY, once it has the table: that lock lets those in who alter the index.
+/// Asks for the index that a statement drops CONCURRENTLY, or marks for CLUSTER, once it has the table: that lock lets those
+/// in who alter the index.
 ///
 /// # Safety
-/// As [`lock`], of a statement CONCURRENTLY.
-pub(super) unsafe fn lock_dropped_index(stmt: *const pg_sys::Node) {
-    // SAFETY: read as what its tag says; indexes are named by lists of strings.
-    unsafe {
-        if tag(stmt) == NodeTag::T_DropStmt {
-            let names = elements((*stmt.cast::<pg_sys::DropStmt>()).objects).into_iter();
-            let indexes = names.filter_map(|one| unlocked(pg_sys::makeRangeVarFromNameList(one)));
-            let may = |one, owner| may_change(NodeTag::T_DropStmt, one, owner);
-            ask(&keys(indexes.collect(), b"", may), Policy::Wait);
+/// As [`lock`].
+pub(super) unsafe fn lock_behind_table(stmt: *const pg_sys::Node) {
+    // SAFETY: each arm reads the node as what its tag says; indexes are named by lists of strings.
+    let indexes = unsafe {
+        match tag(stmt) {
+            NodeTag::T_DropStmt if (*stmt.cast::<pg_sys::DropStmt>()).concurrent => {
+                let names = elements((*stmt.cast::<pg_sys::DropStmt>()).objects).into_iter();
+                names.filter_map(|one| unlocked(pg_sys::makeRangeVarFromNameList(one))).collect()
+            }
+            NodeTag::T_AlterTableStmt => clustered_on(&*stmt.cast()),
+            _ => return,
         }
+    };
+    // SAFETY: the caller's promise.
+    let statement = unsafe { tag(stmt) };
+    ask(&keys(indexes, b"", |one, owner| may_change(statement, one, owner)), Policy::Wait);
+}
+
+/// # Safety
+/// A statement of the parser, inside a transaction.
+unsafe fn clustered_on(alter: &pg_sys::AlterTableStmt) -> Vec<Object> {
+    // SAFETY: the caller's promise: such a command names an index in its table's schema. Look-ups that give 0 for what is missing.
+    unsafe {
+        let schema = pg_sys::get_rel_namespace(look_up(alter.relation));
+        elements::<pg_sys::AlterTableCmd>(alter.cmds)
+            .into_iter()
+            .filter(|command| (**command).subtype == pg_sys::AlterTableType::AT_ClusterOn)
+            .map(|command| relation(pg_sys::get_relname_relid((*command).name, schema)))
+            .collect()
     }
 }
 
@@ -81,7 +101,10 @@ pub(super) unsafe fn lock_dropped_index(stmt: *const pg_sys::Node) {
 unsafe fn await_dependents(stmt: *const pg_sys::Node) -> bool {
     // SAFETY: the caller's promise.
     let unlocked: &[Oid] = match unsafe { tag(stmt) } {
-        NodeTag::T_DropStmt | NodeTag::T_DropRoleStmt | NodeTag::T_CreateFunctionStmt => &[],
+        NodeTag::T_DropStmt
+        | NodeTag::T_DropRoleStmt
+        | NodeTag::T_CreateFunctionStmt
+        | NodeTag::T_AlterObjectDependsStmt => &[],
         NodeTag::T_RenameStmt | NodeTag::T_AlterObjectSchemaStmt => &[pg_sys::TypeRelationId],
         NodeTag::T_AlterOwnerStmt => &[pg_sys::TypeRelationId, pg_sys::NamespaceRelationId],
         _ => return false,
@@ -243,9 +266,7 @@ unsafe fn altered(stmt: *const pg_sys::Node) -> Option<Object> {
             NodeTag::T_AlterTableStmt => {
                 unlocked((*stmt.cast::<pg_sys::AlterTableStmt>()).relation)
             }
-            NodeTag::T_AlterObjectDependsStmt => {
-                unlocked((*stmt.cast::<pg_sys::AlterObjectDependsStmt>()).relation)
-            }
+            NodeTag::T_AlterObjectDependsStmt => dependent(&*stmt.cast()),
             NodeTag::T_AlterFunctionStmt => {
                 let alter = &*stmt.cast::<pg_sys::AlterFunctionStmt>();
                 named(alter.objtype, alter.func.cast())
@@ -280,6 +301,27 @@ unsafe fn altered(stmt: *const pg_sys::Node) -> Option<Object> {
             }
             _ => None,
         }
+    }
+}
+
+/// What is to depend on an extension, or no longer.
+///
+/// # Safety
+/// A statement of the parser, inside a transaction.
+unsafe fn dependent(alter: &pg_sys::AlterObjectDependsStmt) -> Option<Object> {
+    // SAFETY: the caller's promise: a trigger comes with its table, and a list of its own name alone, which is copied.
+    unsafe {
+        if alter.objectType != ObjectType::OBJECT_TRIGGER {
+            return unlocked(alter.relation).or_else(|| named(alter.objectType, alter.object));
+        }
+        let mut names = pg_sys::list_copy(alter.object.cast());
+        for name in [(*alter.relation).relname, (*alter.relation).schemaname] {
+            if !name.is_null() {
+                names = pg_sys::lcons(pg_sys::makeString(name).cast(), names);
+            }
+        }
+        let found = temporary_dependencies::found(alter.objectType, names.cast())?;
+        Some((found.classId, found.objectId))
     }
 }
 

@@ -62,14 +62,14 @@ pub(super) const SEQUENCES: &str = "SELECT seqrelid FROM pg_depend JOIN pg_seque
 pub(super) const IDENTITY: &str = "SELECT objid FROM pg_depend JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid \
      WHERE classid = $1 AND refclassid = $1 AND refobjid = $2 AND attname = $3 AND deptype = 'i' AND attidentity <> ''";
 
+/// The tables with a check that uses column `$3` of relation `$2`, also as a field of its row type.
+pub(super) const CHECKING: &str = "SELECT conrelid FROM pg_depend JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid \
+     JOIN pg_constraint c ON c.oid = objid AND classid = 'pg_constraint'::regclass \
+     WHERE refclassid = $1 AND refobjid = $2 AND attname = $3 AND contype = 'c' AND conrelid <> 0 ORDER BY 1";
+
 /// The table of statistics object `$2`.
 pub(super) const ANALYZED: &str = "SELECT stxrelid FROM pg_statistic_ext \
      WHERE $1 = 'pg_statistic_ext'::regclass AND oid = $2 AND $3 = ''";
-
-/// The tables in schema `$2`, if it is this user's.
-pub(super) const IN_SCHEMA: &str = "SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
-     WHERE $1 = 'pg_namespace'::regclass AND n.oid = $2 AND $3 = '' AND relkind IN ('r', 'p') \
-     AND pg_has_role(nspowner, 'USAGE')";
 
 /// Tables that were made OF the type whose relation is `$2`.
 pub(super) const TYPED: &str = "SELECT t.oid FROM pg_class t JOIN pg_class c ON t.reloftype = c.reltype \
@@ -81,9 +81,9 @@ pub(super) const OWNED: &str = "SELECT coalesce(typrelid, objid) FROM pg_shdepen
      WHERE refclassid = $1 AND refobjid = $2 AND $3 = '' AND deptype = 'o' AND pg_has_role($2, 'USAGE') \
      AND datname = current_database() AND (classid = 'pg_class'::regclass OR typrelid <> 0)";
 
-/// The tables with a policy for that role alone, which goes with what it owns if the table is this user's.
+/// The tables with a policy for that role and no others than those of array `$3`, which goes with what they own if the table is this user's.
 pub(super) const WITH_POLICIES: &str = "SELECT polrelid FROM pg_policy JOIN pg_class c ON c.oid = polrelid \
-     WHERE $1 = 'pg_authid'::regclass AND polroles = ARRAY[$2] AND $3 = '' AND pg_has_role($2, 'USAGE') \
+     WHERE $1 = 'pg_authid'::regclass AND $2 = ANY (polroles) AND polroles <@ $3::oid[] AND pg_has_role($2, 'USAGE') \
      AND pg_has_role(relowner, 'USAGE')";
 
 /// Tables and materialized views with a column of this type or domain, or of one that contains it: those that are there

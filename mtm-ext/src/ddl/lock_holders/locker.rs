@@ -111,7 +111,7 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
             );
             locks.begin_locking(me(), members)
         });
-        exclude_lockers(&targets, policy);
+        exclude_lockers(&targets, policy, need);
         // Not before that wait: proxies end when they are idle.
         connect(number);
         let goes_first = shmem::row_locks(|locks| {
@@ -217,10 +217,10 @@ fn is_held(target: &Target, need: Need) -> bool {
 }
 
 /// Waits for the lockers of other nodes that are in the way.
-fn exclude_lockers(targets: &[Target], policy: Policy) {
+fn exclude_lockers(targets: &[Target], policy: Policy, need: Need) {
     for Target { place, line, .. } in targets {
         if line.is_some_and(|line| stand_in_line(line, strength(place.mode), policy) == Got::Busy) {
-            refuse(place);
+            refuse(place, need);
         }
     }
 }
@@ -253,7 +253,7 @@ fn await_answers(since_waits: &mut Option<Instant>, first: &Place, need: Need) -
         match refusal {
             Some(Answer::Deadlock) => report::deadlock(),
             Some(_) if need == Need::Renewal => refuse_renewal(),
-            Some(_) => refuse(first),
+            Some(_) => refuse(first, need),
             None => {}
         }
         let Some((_, interest)) = next else { return true };
@@ -284,10 +284,13 @@ fn await_answers(since_waits: &mut Option<Instant>, first: &Place, need: Need) -
     }
 }
 
-/// The server's answer to NOWAIT.
-fn refuse(table: &Place) -> ! {
+/// The server's answer to NOWAIT. Of the schema changes only ALL IN TABLESPACE has that word, with a code of its own.
+fn refuse(table: &Place, need: Need) -> ! {
     report::error(
-        PgSqlErrorCode::ERRCODE_LOCK_NOT_AVAILABLE,
+        match need {
+            Need::Change => PgSqlErrorCode::ERRCODE_OBJECT_IN_USE,
+            Need::Exclusion | Need::Renewal => PgSqlErrorCode::ERRCODE_LOCK_NOT_AVAILABLE,
+        },
         format!("could not obtain lock on relation \"{}\"", String::from_utf8_lossy(&table.name)),
         "A transaction of another node has locked it.",
         "",

@@ -7,7 +7,6 @@
 mod definitions;
 mod dependents;
 mod described;
-mod indexes;
 mod links;
 mod locker;
 mod new_names;
@@ -20,6 +19,7 @@ pub(super) mod renamed;
 mod sessions;
 mod signatures;
 mod table_names;
+mod table_parts;
 mod tables;
 mod targets;
 mod uncompared;
@@ -28,7 +28,6 @@ mod views;
 
 pub(super) use dependents::with_columns_of;
 pub(super) use described::{lock_altered, lock_needed_names, lock_parts_of_name, was_replaced};
-pub(super) use indexes::{enter_table_of_index, leave_table_of_index, lock_table_of_index};
 pub(super) use locker::statement_ended;
 pub(crate) use locker::{
     commits, locks_released, part_rolled_back, relies_on_proxies, renew_locks, renew_lost_locks,
@@ -37,6 +36,7 @@ pub(crate) use locker::{
 pub(super) use objects::{lock_schema_of, lock_shared, lock_types_of};
 pub(crate) use on_peer::await_users;
 pub(crate) use proxy::serve as serve_as_proxy;
+pub(super) use table_parts::{enter_table_of_part, leave_table_of_part, lock_table_of_part};
 pub(super) use uncompared::lock_default_rights;
 
 use crate::pg::awaits_sessions::AwaitsSessions;
@@ -113,7 +113,15 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
     if lock.map_or(unsafe { pg_sys::XactReadOnly }, |_| is_alone) {
         return;
     }
-    let nowait = lock.is_some_and(|lock| lock.nowait);
+    // SAFETY: read as what its tag says.
+    let nowait = unsafe {
+        match tag(stmt) {
+            NodeTag::T_AlterTableMoveAllStmt => {
+                (*stmt.cast::<pg_sys::AlterTableMoveAllStmt>()).nowait
+            }
+            _ => lock.is_some_and(|lock| lock.nowait),
+        }
+    };
     // A commit that is acknowledged elsewhere may still be open here. Other statements wait for its locks.
     let passed =
         tables.all.iter().filter(|one| nowait || one.mode < pg_sys::ShareLock.cast_signed());
@@ -138,8 +146,8 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
         unsafe {
             if new_names::follows_table(stmt) {
                 new_names::lock(stmt);
-            } else if is_concurrent {
-                definitions::lock_dropped_index(stmt);
+            } else {
+                definitions::lock_behind_table(stmt);
             }
         }
         return;
@@ -152,7 +160,7 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
         .filter(|table| !lockwait::excludes_writers(table.oid))
         .map(|table| place(table.oid, table.mode))
         .collect();
-    if places.is_empty() || lock.is_some() {
+    if places.is_empty() || lock.is_some() || nowait {
         return;
     }
     let payload = table_names::encode(&places);

@@ -65,6 +65,7 @@ impl Tables {
         unsafe {
             match tag(stmt) {
                 NodeTag::T_AlterTableStmt => tables.altered(&*stmt.cast()),
+                NodeTag::T_AlterTableMoveAllStmt => tables.moved(&*stmt.cast()),
                 NodeTag::T_CreateStmt | NodeTag::T_CreateForeignTableStmt => {
                     tables.created(&*stmt.cast())
                 }
@@ -72,13 +73,14 @@ impl Tables {
                 NodeTag::T_DropOwnedStmt => {
                     let drop = &*stmt.cast::<pg_sys::DropOwnedStmt>();
                     let reach = dependents::reach(drop.behavior).as_bytes();
-                    tables.of_roles(dependents::DROPPED_WITH_OWNED, drop.roles, reach);
-                    tables.of_roles(dependents::WITH_POLICIES, drop.roles, b"");
+                    let roles = roles(drop.roles);
+                    tables.of_roles(dependents::DROPPED_WITH_OWNED, &roles, reach);
+                    tables.of_roles(dependents::WITH_POLICIES, &roles, &array(&roles));
                     (tables.wholes, tables.drops) = (owned_objects::property(stmt), true);
                 }
                 NodeTag::T_ReassignOwnedStmt => {
-                    let roles = (*stmt.cast::<pg_sys::ReassignOwnedStmt>()).roles;
-                    tables.of_roles(dependents::OWNED, roles, b"");
+                    let roles = roles((*stmt.cast::<pg_sys::ReassignOwnedStmt>()).roles);
+                    tables.of_roles(dependents::OWNED, &roles, b"");
                 }
                 NodeTag::T_AlterDomainStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterDomainStmt>();
@@ -136,10 +138,8 @@ impl Tables {
                     if rename.renameType == ObjectType::OBJECT_ATTRIBUTE {
                         tables.typed(table);
                     }
-                    if rename.renameType == ObjectType::OBJECT_SCHEMA {
-                        let schema = pg_sys::get_namespace_oid(rename.subname, true);
-                        let schema = (pg_sys::NamespaceRelationId, schema);
-                        tables.found(dependents::IN_SCHEMA, schema, b"", NAMES);
+                    if let Some(schema) = renamed_schema(stmt) {
+                        tables.reached(written_by_name_of(schema), NAMES);
                     }
                 }
                 NodeTag::T_AlterObjectSchemaStmt => {
@@ -147,6 +147,13 @@ impl Tables {
                     let table = tables.only(alter.relation, ALL);
                     if table != pg_sys::InvalidOid {
                         tables.found(dependents::SEQUENCES, relation(table), b"", ALL);
+                    }
+                }
+                NodeTag::T_AlterObjectDependsStmt => {
+                    let alter = &*stmt.cast::<pg_sys::AlterObjectDependsStmt>();
+                    if alter.objectType != ObjectType::OBJECT_TRIGGER {
+                        let dependent = tables.only(alter.relation, ALL);
+                        tables.table_of_index(dependent);
                     }
                 }
                 NodeTag::T_AlterOwnerStmt => {
@@ -210,7 +217,7 @@ impl Tables {
         // SAFETY: the caller's promise.
         unsafe {
             lock_renamed_role(stmt);
-            let inside = lock_renamed_schema(stmt);
+            let inside = renamed_schema(stmt).map(lock_schema).unwrap_or_default();
             inside.into_iter().for_each(|relation| tables.add(relation, NAMES));
             tables.written_by_name(stmt);
         }
@@ -471,19 +478,9 @@ impl Tables {
     }
 
     /// What a query says of these roles.
-    ///
-    /// # Safety
-    /// A list of the parser's names of roles.
-    unsafe fn of_roles(&mut self, query: &str, roles: *mut pg_sys::List, word: &[u8]) {
-        // SAFETY: the caller's promise.
-        unsafe {
-            for role in elements::<pg_sys::RoleSpec>(roles) {
-                let role = pg_sys::get_rolespec_oid(role, true);
-                // To a policy that number means everybody.
-                if role != pg_sys::InvalidOid {
-                    self.found(query, (pg_sys::AuthIdRelationId, role), word, ALL);
-                }
-            }
+    fn of_roles(&mut self, query: &str, roles: &[Oid], word: &[u8]) {
+        for role in roles {
+            self.found(query, (pg_sys::AuthIdRelationId, *role), word, ALL);
         }
     }
 
@@ -594,6 +591,24 @@ fn ask(query: &str, (class, object): Object, name: &[u8]) -> Vec<Oid> {
     found.into_iter().flatten().collect()
 }
 
+/// The roles of a list that exist.
+///
+/// # Safety
+/// A list of the parser's names of roles, inside a transaction.
+unsafe fn roles(names: *mut pg_sys::List) -> Vec<Oid> {
+    // SAFETY: the caller's promise; look-ups that give 0 for what is missing. To a policy that number means everybody.
+    unsafe {
+        let found = elements(names).into_iter().map(|name| pg_sys::get_rolespec_oid(name, true));
+        found.filter(|role| *role != pg_sys::InvalidOid).collect()
+    }
+}
+
+/// The text of an `oid[]`, as a word for [`ask`].
+fn array(oids: &[Oid]) -> Vec<u8> {
+    let numbers: Vec<String> = oids.iter().map(|oid| oid.to_u32().to_string()).collect();
+    format!("{{{}}}", numbers.join(",")).into_bytes()
+}
+
 fn default_of(table: Oid) -> Option<Oid> {
     // SAFETY: a catalog look-up.
     Some(unsafe { sys::get_default_partition_oid(table) }).filter(|one| *one != pg_sys::InvalidOid)
@@ -675,30 +690,31 @@ unsafe fn renamed(stmt: *const pg_sys::Node, kind: ObjectType::Type) -> Option<*
     }
 }
 
-/// Keeps everybody from making something in a schema that gets another name, or from moving it there. Returns what is
-/// in it now, whatever the transaction's snapshot shows.
+/// The schema that a statement gives another name, if it is this user's.
 ///
 /// # Safety
 /// As [`Tables::of`].
-unsafe fn lock_renamed_schema(stmt: *const pg_sys::Node) -> Vec<Oid> {
-    // SAFETY: the caller's promise; catalog look-ups, and a lock of this transaction.
+unsafe fn renamed_schema(stmt: *const pg_sys::Node) -> Option<Oid> {
+    // SAFETY: the caller's promise; catalog look-ups.
     unsafe {
-        let Some(name) = renamed(stmt, ObjectType::OBJECT_SCHEMA) else { return Vec::new() };
-        let schema = pg_sys::get_namespace_oid(name, true);
-        if schema == pg_sys::InvalidOid || !compat::is_owner_of_schema(schema, pg_sys::GetUserId())
-        {
-            return Vec::new();
-        }
-        lock_schema(schema)
+        let schema = pg_sys::get_namespace_oid(renamed(stmt, ObjectType::OBJECT_SCHEMA)?, true);
+        (schema != pg_sys::InvalidOid && compat::is_owner_of_schema(schema, pg_sys::GetUserId()))
+            .then_some(schema)
     }
 }
 
-/// The same of a schema that was found, whoever owns it.
+/// Keeps everybody from making something in a schema that gets another name, or from moving it there. Returns what is
+/// [written by its name](written_by_name_of).
 pub(super) fn lock_schema(schema: Oid) -> Vec<Oid> {
-    // SAFETY: catalog look-ups, and a lock of this transaction.
+    // SAFETY: a lock of this transaction.
+    unsafe { pg_sys::LockDatabaseObject(pg_sys::NamespaceRelationId, schema, 0, ALL) };
+    written_by_name_of(schema)
+}
+
+/// The relations whose changes name a schema on their way: those of now, whatever the transaction's snapshot shows.
+fn written_by_name_of(schema: Oid) -> Vec<Oid> {
+    // SAFETY: catalog look-ups inside a transaction.
     unsafe {
-        let mode = pg_sys::AccessExclusiveLock.cast_signed();
-        pg_sys::LockDatabaseObject(pg_sys::NamespaceRelationId, schema, 0, mode);
         let mut inside = catalog::members(pg_sys::RelationRelationId, schema);
         inside.retain(|one| b"rpmS".contains(&(pg_sys::get_rel_relkind(*one) as u8)));
         // Rows of other schemas' tables name its types.

@@ -15,6 +15,9 @@ use std::collections::{HashSet, VecDeque};
 /// So many objects that go with others are locked at most: each costs a round trip.
 const MOST_DEPENDENTS: usize = 256;
 
+/// pg_publication_rel and pg_publication_namespace.
+const MEMBERSHIPS: [u32; 2] = [6106, 6237];
+
 /// Something to be locked on other nodes.
 #[derive(Clone)]
 pub(super) struct Target {
@@ -67,11 +70,40 @@ impl Target {
 
     /// For the type of a row or an array it is enough to stand in line for its relation or its element.
     fn dependent(object @ (class, oid): Object) -> Option<Self> {
+        if MEMBERSHIPS.contains(&class.to_u32()) {
+            return Self::membership(object);
+        }
         // SAFETY: cache look-ups, which give 0 for other types.
         let is_part = class == pg_sys::TypeRelationId
             && unsafe { [pg_sys::get_typ_typrelid(oid), pg_sys::get_element_type(oid)] }
                 != [pg_sys::InvalidOid; 2];
         Self::object(object).map(|one| Self { line: one.line.filter(|_| !is_part), ..one })
+    }
+
+    /// That a table or a schema is in a publication goes with either, whoever owns the other. It has no name by which a
+    /// proxy would find it, but only lockers want it: their row is enough.
+    fn membership(object @ (class, oid): Object) -> Option<Self> {
+        let needed = dependencies::needed(class, oid);
+        let end = |classes: &[Oid]| {
+            let end = needed.iter().find(|one| classes.contains(&one.class))?;
+            catalog::as_committed(|then| Name::of((end.class, end.oid), then))
+        };
+        let publication = end(&[pg_sys::PublicationRelationId])?;
+        let member = end(&[pg_sys::RelationRelationId, pg_sys::NamespaceRelationId])?;
+        // SAFETY: a look-up inside a transaction.
+        let is_own =
+            |end: &Name| unsafe { pg_sys::has_privs_of_role(pg_sys::GetUserId(), end.owner) };
+        let key = hash_name(&publication.key.to_le_bytes(), &member.key.to_le_bytes());
+        (is_own(&publication) || is_own(&member)).then_some(Self {
+            object,
+            place: Place {
+                schema: member.schema,
+                name: member.word,
+                mode: pg_sys::AccessExclusiveLock as u8,
+            },
+            kind: Kind::Object(class.to_u32(), key),
+            line: Some(key),
+        })
     }
 
     pub(super) fn mode(&self) -> i32 {

@@ -2,14 +2,24 @@
 
 use super::dependents::{self, relation};
 use super::foreign_keys::{
-    REFERRED, REFERRED_BY_COLUMN, REFERRED_BY_KEY, REFERRING, REFERRING_ROOTS, REFERRING_TO_COLUMN,
-    REFERRING_TO_KEY, other_ends,
+    REFERRED, REFERRED_BY_COLUMN, REFERRED_BY_KEY, REFERRED_BY_PARTITIONS, REFERRING,
+    REFERRING_ROOTS, REFERRING_TO_COLUMN, REFERRING_TO_KEY, other_ends, shape,
 };
 use super::recursion::Recursion;
-use super::{ALL, CHANGES, INDEX, ROWS, Tables, is_known_elsewhere};
+use super::{ALL, CHANGES, INDEX, ROWS, Tables, ask, is_known_elsewhere};
 use crate::pg::inheritance;
-use crate::pg::parse::{bytes, elements, look_up};
-use pgrx::pg_sys::{self, AlterTableType, ObjectType, Oid};
+use crate::pg::parse::{bytes, elements, look_up, strings};
+use pgrx::pg_sys::{self, AlterTableType, ConstrType, ObjectType, Oid};
+
+/// The index above partitioned index `$2`, if that lacks a valid one for just one partition.
+const ABOVE_NEARLY_VALID: &str = "SELECT inhparent FROM pg_inherits JOIN pg_index ON indexrelid = inhrelid \
+     WHERE inhrelid = $2 AND NOT indisvalid AND $1 <> 0 AND $3 = '' \
+     AND (SELECT count(*) - 1 FROM pg_inherits WHERE inhparent = indrelid) = \
+       (SELECT count(*) FROM pg_inherits JOIN pg_index ON indexrelid = inhrelid WHERE inhparent = $2 AND indisvalid)";
+
+/// Table `$2`, if its column `$3` may be null.
+const WITH_NULLABLE: &str = "SELECT attrelid FROM pg_attribute \
+     WHERE attrelid = $2 AND attname = $3 AND NOT attnotnull AND $1 <> 0";
 
 impl Tables {
     /// # Safety
@@ -37,6 +47,13 @@ impl Tables {
                 if !(*alter.relation).inh && drops.contains(&(*command).subtype) {
                     inheritance::children(table).iter().for_each(|child| self.add(child.oid, ALL));
                 }
+                // Nor can a partitioned table forbid nulls that its partitions allow.
+                if !(*alter.relation).inh
+                    && Recursion::Partitions.goes_below(table)
+                    && forbids_nulls(table, &*command)
+                {
+                    self.parts(table, mode);
+                }
             }
         }
     }
@@ -57,7 +74,7 @@ impl Tables {
     }
 
     /// For an index that is locked against everybody, which no proxy can do: whoever plans a query of its table opens it.
-    fn table_of_index(&mut self, index: Oid) {
+    pub(super) fn table_of_index(&mut self, index: Oid) {
         // SAFETY: a cache look-up; 0 is the table of what is no index.
         self.own(unsafe { pg_sys::IndexGetRelation(index, true) }, ALL);
     }
@@ -78,8 +95,10 @@ impl Tables {
                 self.wholes.push((pg_sys::TypeRelationId, pg_sys::get_rel_type_id(table)));
             }
             match command.subtype {
-                AlterTableType::AT_AddColumn | AlterTableType::AT_AddConstraint => {
+                AlterTableType::AT_AddColumn => self.referred(command.def),
+                AlterTableType::AT_AddConstraint => {
                     self.referred(command.def);
+                    self.taken_over(table, &*command.def.cast());
                 }
                 AlterTableType::AT_AttachPartition => self.attached(table, &*command.def.cast()),
                 AlterTableType::AT_DetachPartition => self.detached(table, &*command.def.cast()),
@@ -99,6 +118,7 @@ impl Tables {
                     self.found(dependents::IDENTITY, whole, &name, ROWS);
                     self.reached(partners(REFERRED_BY_COLUMN), ALL);
                     self.reached(partners(REFERRING_TO_COLUMN), ALL);
+                    self.found(dependents::CHECKING, whole, &name, ALL);
                 }
                 AlterTableType::AT_DropConstraint => {
                     self.reached(partners(REFERRED_BY_KEY), ALL);
@@ -126,6 +146,10 @@ impl Tables {
         // SAFETY: the caller's promise.
         let part = unsafe { self.named(part.name, Recursion::Partitions, ALL, 0) };
         self.table_of_index(part);
+        // SAFETY: a cache look-up. One that is attached already changes nothing.
+        if part != pg_sys::InvalidOid && !unsafe { pg_sys::get_rel_relispartition(part) } {
+            self.above_valid_index(table);
+        }
         self.parent_of_new_partition(table);
         // A foreign key that the parent has, too, loses its triggers there.
         let [mut common, of_parent] = [part, table].map(|one| other_ends(REFERRED, one, b""));
@@ -151,4 +175,54 @@ impl Tables {
             }
         }
     }
+
+    /// A partition's foreign key that becomes a part of this one loses its triggers on the table to which it refers.
+    ///
+    /// # Safety
+    /// As [`Self::command`].
+    unsafe fn taken_over(&mut self, table: Oid, new: &pg_sys::Constraint) {
+        if new.contype != ConstrType::CONSTR_FOREIGN || !Recursion::Partitions.goes_below(table) {
+            return;
+        }
+        // SAFETY: the caller's promise: a foreign key names a table.
+        unsafe {
+            if ask(REFERRED_BY_PARTITIONS, relation(table), &shape(new))
+                .contains(&look_up(new.pktable))
+            {
+                self.named(new.pktable, Recursion::Partitions, ALL, pg_sys::ACL_REFERENCES);
+            }
+        }
+    }
+
+    /// An index that becomes valid with its last partition has the one above it checked, with that one's table locked.
+    fn above_valid_index(&mut self, mut index: Oid) {
+        // SAFETY: cache look-ups, which give 0 for what is gone.
+        unsafe {
+            while pg_sys::get_rel_relkind(index) as u8 == pg_sys::RELKIND_PARTITIONED_INDEX
+                && let Some(&above) = ask(ABOVE_NEARLY_VALID, relation(index), b"").first()
+            {
+                self.add(pg_sys::IndexGetRelation(above, true), ALL);
+                index = above;
+            }
+        }
+    }
+}
+
+/// Whether a command makes a column NOT NULL that is not.
+///
+/// # Safety
+/// A command of the parser for this table.
+unsafe fn forbids_nulls(table: Oid, command: &pg_sys::AlterTableCmd) -> bool {
+    // SAFETY: the caller's promise: each kind of command comes with its own node, and a key names its columns by strings.
+    let columns = unsafe {
+        match command.subtype {
+            AlterTableType::AT_SetNotNull => vec![bytes(command.name)],
+            AlterTableType::AT_AddConstraint => match &*command.def.cast::<pg_sys::Constraint>() {
+                key if key.contype == ConstrType::CONSTR_PRIMARY => strings(key.keys),
+                _ => return false,
+            },
+            _ => return false,
+        }
+    };
+    columns.iter().any(|column| !ask(WITH_NULLABLE, relation(table), column).is_empty())
 }

@@ -1,13 +1,23 @@
 //! The tables of statements that leave their columns and constraints as they are.
 
 use super::recursion::Recursion;
-use super::{ALL, CHANGES, INDEX, Tables};
+use super::{ALL, CHANGES, INDEX, Tables, array, ask, roles};
 use crate::ddl::grant_targets;
 use crate::pg::compat;
 use crate::pg::parse::{elements, look_up, tag};
-use pgrx::pg_sys::{self, NodeTag};
+use pgrx::pg_sys::{self, NodeTag, ObjectType};
 
 const ALL_BUT_READERS: i32 = pg_sys::ExclusiveLock.cast_signed();
+
+/// The relations in tablespace `$2` that belong to one of the roles of array `$3`, if that names any.
+const IN_TABLESPACE: &str = "SELECT c.oid FROM pg_class c JOIN pg_database ON datname = current_database() \
+     WHERE $1 = 'pg_tablespace'::regclass AND coalesce(nullif(reltablespace, 0), dattablespace) = $2 \
+     AND ($3 = '{}' OR relowner = ANY ($3::oid[])) ORDER BY 1";
+
+/// Tablespace `$2`, if this user may move relations there.
+const OPEN_TABLESPACE: &str = "SELECT t.oid FROM pg_tablespace t JOIN pg_database ON datname = current_database() \
+     WHERE $1 = 'pg_tablespace'::regclass AND t.oid = $2 AND $3 = '' AND spcname <> 'pg_global' \
+     AND (t.oid = dattablespace OR has_tablespace_privilege(t.oid, 'CREATE'))";
 
 impl Tables {
     /// # Safety
@@ -60,6 +70,35 @@ impl Tables {
                 && tag(one) == NodeTag::T_RangeVar
             {
                 self.own(look_up(one.cast()), CHANGES);
+            }
+        }
+    }
+
+    /// What ALL IN TABLESPACE moves. An index is locked against everybody, so its table stands for it.
+    ///
+    /// # Safety
+    /// A statement of the parser, inside a transaction.
+    pub(super) unsafe fn moved(&mut self, all: &pg_sys::AlterTableMoveAllStmt) {
+        let kinds: &[u8] = match all.objtype {
+            ObjectType::OBJECT_TABLE => b"rp",
+            ObjectType::OBJECT_INDEX => b"iI",
+            _ => b"m",
+        };
+        // SAFETY: the caller's promise; look-ups that give 0 for what is missing.
+        unsafe {
+            let [from, to] = [all.orig_tablespacename, all.new_tablespacename]
+                .map(|name| pg_sys::get_tablespace_oid(name, true));
+            let owners = roles(all.roles);
+            let is_closed =
+                ask(OPEN_TABLESPACE, (pg_sys::TableSpaceRelationId, to), b"").is_empty();
+            if from == to || is_closed || owners.is_empty() != all.roles.is_null() {
+                return;
+            }
+            for one in ask(IN_TABLESPACE, (pg_sys::TableSpaceRelationId, from), &array(&owners)) {
+                if kinds.contains(&(pg_sys::get_rel_relkind(one) as u8)) {
+                    self.own(one, ALL);
+                    self.table_of_index(one);
+                }
             }
         }
     }

@@ -66,6 +66,8 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     preclaim_rows: hook::row_locks::preclaim,
     drop_preclaims: hook::row_locks::drop_preclaims,
     only_hold_rows: hook::row_locks::only_hold,
+    explain_outdated: locks::outdated_row::detail,
+    winner: hook::winners::of,
     give_way: hook::right_of_way::give_way,
     lose_row: hook::right_of_way::lose_row,
     end_pursuit: hook::right_of_way::end_pursuit,

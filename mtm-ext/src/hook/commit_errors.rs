@@ -10,7 +10,6 @@ use crate::transaction::statement_retry;
 use crate::{cluster, machine};
 use mtm_core::{Gid, NodeId, NodeSet};
 use mtm_generations::NodeStatus;
-use mtm_node::protocol::Protocol;
 use mtm_node::refusals::{GIVEN_AWAY, RECEIVER_ENDED, WORKER_ENDED};
 use mtm_node::user::Obstacle;
 use pgrx::{PgSqlErrorCode, ereport};
@@ -162,7 +161,9 @@ pub(super) fn list(nodes: NodeSet) -> String {
 }
 
 fn raise_conflict(gid: Gid, winner: Gid) -> ! {
-    let application = application_of_winner();
+    /// The winner's origin was asked when the abort began, so that the answer is here as a rule. The winner waits meanwhile.
+    const PATIENCE_US: u64 = 50_000;
+    let application = super::winners::await_application(PATIENCE_US);
     let wanted = shmem::node(|state| state.mine().lost_over);
     let (message, detail) = super::refusal_text::for_client(
         b"40001",
@@ -170,20 +171,6 @@ fn raise_conflict(gid: Gid, winner: Gid) -> ! {
         &contested::detail(gid, winner, &application, wanted),
     );
     ereport!(ERROR, PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE, message, detail);
-}
-
-/// Its origin was asked when the abort began, so that the answer is here as a rule. The winner waits meanwhile.
-fn application_of_winner() -> String {
-    const PATIENCE_US: u64 = 50_000;
-    let start = proc::now();
-    loop {
-        let said = shmem::node(|state| state.applications[proc::my_procno() as usize].winner);
-        let left = PATIENCE_US.saturating_sub(proc::now().since(start));
-        if said.is_some() || left == 0 || !cluster::writes(Protocol::THIRD) {
-            return said.map(|name| name.as_str().to_owned()).unwrap_or_default();
-        }
-        proc::wait(None, Some(left));
-    }
 }
 
 fn raise_refusal(gid: Gid, refusal: &RefusalCopy) -> ! {

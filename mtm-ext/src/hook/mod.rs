@@ -14,6 +14,7 @@ mod refusal_text;
 pub mod right_of_way;
 pub mod row_locks;
 mod subscriptions;
+pub mod winners;
 
 /// Installs the hooks. Only in `_PG_init` under `shared_preload_libraries`.
 pub fn init() {

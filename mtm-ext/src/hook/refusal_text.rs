@@ -4,7 +4,7 @@
 //! applies rows as the table's owner, who may, and so the client's own node has to look.
 
 use crate::pg::spi::Spi;
-use crate::pg::sqlrun;
+use crate::pg::{encoding, sqlrun};
 use mtm_node::message::MAX_TEXT;
 
 /// Whether this role may read all rows of the tables that the transaction has written, and, if so asked, of those in
@@ -17,8 +17,18 @@ const READS: &str = "SELECT bool_and(has_table_privilege(l.relation, 'SELECT') I
         c.relnamespace IS NOT DISTINCT FROM to_regnamespace('mtm') \
         AND EXISTS (SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid AND deptype = 'e')))";
 
-/// Message and detail of an error, without the values in them if this role may not read them.
+/// Message and detail of an error, as this client can have them.
 pub(super) fn for_client(sqlstate: &[u8; 5], message: &str, detail: &str) -> (String, String) {
+    let (message, detail) = for_role(sqlstate, message, detail);
+    match sqlstate {
+        // By this he knows to try again, and on one server it has no values.
+        b"40001" => (encoding::for_client(message), encoding::for_client(detail)),
+        _ => (message, detail),
+    }
+}
+
+/// Without the values in them if this role may not read them.
+fn for_role(sqlstate: &[u8; 5], message: &str, detail: &str) -> (String, String) {
     // Input functions quote what they cannot read.
     if (matches!(&sqlstate[..2], b"22" | b"54") || sqlstate == b"42601") && !may_read(true) {
         let before = message.split([':', '"', '»', '«', '=']).next().unwrap_or_default();

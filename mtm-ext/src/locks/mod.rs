@@ -3,7 +3,9 @@
 
 pub mod advisory;
 pub mod for_update;
+pub mod outdated_row;
 pub mod proxies;
 pub mod row_wait;
 mod second_look;
 mod shared_rows;
+pub mod taken_row;

@@ -30,7 +30,8 @@ mod versions;
 
 pub use hashes::hash_name;
 
-use crate::pg::callbacks::{Got, Policy, callbacks};
+use super::taken_row;
+use crate::pg::callbacks::{Got, Policy, TakenRow, callbacks};
 use crate::pg::{compat, whole_errors};
 use core::cell::RefCell;
 use core::ffi::c_void;
@@ -309,7 +310,9 @@ unsafe fn offer(
     strength: Strength,
 ) -> u32 {
     // SAFETY: the caller's promise.
-    let (place, progress) = unsafe { (*place.cast_mut_ptr(), progress(plan)) };
+    let (place, progress, query) =
+        unsafe { (*place.cast_mut_ptr(), progress(plan), (*plan).state) };
+    taken_row::note(query, TakenRow { table: relation, place, strength });
     let row = Offered { relation, place, strength, had: (callbacks().rows_locked)(), progress };
     with_watched(plan, |watched| watched.offered.push(row));
     row.had
@@ -504,6 +507,12 @@ unsafe fn lock_to_change(
 ) {
     // SAFETY: the caller's promise.
     unsafe {
+        let taken = TakenRow {
+            table: relation,
+            place: *place.cast_mut_ptr(),
+            strength: Strength::NoKeyUpdate,
+        };
+        taken_row::note((*plan).state, taken);
         lock_at(plan, relation, place, |reader, row| {
             reader.lock(row, (strength(), Purpose::Change), policy)
         });

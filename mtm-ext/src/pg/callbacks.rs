@@ -9,6 +9,7 @@ use mtm_node::lock_manager::{Purpose, Row, Strength};
 use mtm_node::reach::{Reach, Reads};
 use mtm_node::user::{Name, User};
 use mtm_paxos::commit::Decree;
+use pgrx::pg_sys;
 use std::sync::OnceLock;
 
 /// One for each moment at which PostgreSQL asks us.
@@ -72,6 +73,10 @@ pub struct Callbacks {
     /// It does not use these during a wait, in which other nodes may get them after so many microseconds. Whether it still
     /// has them.
     pub sleep_for_row: fn(u32, u64, &mut dyn FnMut()) -> bool,
+    /// The DETAIL of the server's 40001, if that is about this row. While its query runs, with no page locked.
+    pub explain_outdated: unsafe fn(TakenRow) -> Option<String>,
+    /// Node and application of the transaction with this number in the server, as far as they are still known.
+    pub winner: fn(u32) -> Option<(NodeId, String)>,
     /// Pauses while a statement has the right of way in this table.
     pub give_way: fn(u64),
     /// This session's statement goes on to another row of this table, in this partition, since its last one has ceased to match.
@@ -180,6 +185,17 @@ pub enum Got {
     Needless,
     /// The transaction has locked so many rows that nobody is asked for more.
     Enough,
+}
+
+/// A row that a query has read, and that the server is about to change or lock.
+#[derive(Clone, Copy, Debug)]
+pub struct TakenRow {
+    /// It is open while that query runs.
+    pub table: pg_sys::Relation,
+    /// Where the version is that was read.
+    pub place: pg_sys::ItemPointerData,
+    /// The server locks it at least so.
+    pub strength: Strength,
 }
 
 /// What was waited for.

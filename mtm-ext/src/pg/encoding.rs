@@ -46,6 +46,16 @@ pub fn readable(text: String) -> String {
     if converts() { text.replace(|c: char| !c.is_ascii(), "?") } else { text }
 }
 
+/// The same for an error that must keep its SQLSTATE: a character that the client's encoding lacks would make it 22P05.
+pub fn for_client(text: String) -> String {
+    if is_that_of_client() { readable(text) } else { text.replace(|c: char| !c.is_ascii(), "?") }
+}
+
+fn is_that_of_client() -> bool {
+    // SAFETY: reads variables of this process.
+    unsafe { pg_sys::pg_get_client_encoding() == pg_sys::GetDatabaseEncoding() }
+}
+
 fn convert(text: &[u8], by: unsafe fn(*const c_char, c_int, c_int) -> *mut c_char) -> Vec<u8> {
     if text.is_ascii() || !converts() {
         return text.to_vec();
@@ -112,7 +122,7 @@ pgrx::impl_sql_translatable!(SqlText, "text");
 pub fn warn_without_error(code: pgrx::PgSqlErrorCode, message: &str, detail: &str) {
     // SAFETY: variables of this process; the context is put back.
     unsafe {
-        let converts = pg_sys::pg_get_client_encoding() != pg_sys::GetDatabaseEncoding();
+        let converts = !is_that_of_client();
         let message = message.replace(|one: char| converts && !one.is_ascii(), "?");
         let context = (&raw mut pg_sys::error_context_stack).replace(core::ptr::null_mut());
         crate::report::say(pgrx::PgLogLevel::WARNING, code, message, detail, "");

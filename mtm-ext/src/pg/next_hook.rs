@@ -23,6 +23,7 @@ mod server {
             completion: *mut pg_sys::QueryCompletion,
         );
         pub(super) fn standard_ExecutorStart(desc: *mut pg_sys::QueryDesc, flags: c_int);
+        pub(super) fn standard_ExecutorFinish(desc: *mut pg_sys::QueryDesc);
         pub(super) fn standard_ExecutorEnd(desc: *mut pg_sys::QueryDesc);
         pub(super) fn standard_planner(
             query: *mut pg_sys::Query,
@@ -107,6 +108,16 @@ pub unsafe fn start(
 
 /// Runs a query, as [`utility`] within an `ExecutorRun` hook.
 pub use super::compat::run_query as run;
+
+/// Does what is left of a query after its last row.
+///
+/// # Safety
+/// As [`utility`], within an `ExecutorFinish` hook.
+#[inline]
+pub unsafe fn finish(previous: pg_sys::ExecutorFinish_hook_type, desc: *mut pg_sys::QueryDesc) {
+    // SAFETY: the caller's promise.
+    unsafe { previous.unwrap_or(server::standard_ExecutorFinish)(desc) }
+}
 
 /// Ends a query.
 ///

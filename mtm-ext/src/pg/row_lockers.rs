@@ -2,6 +2,40 @@
 
 use pgrx::pg_sys::{self, TransactionId};
 
+/// That of the version at this place, if the table is a heap.
+///
+/// # Safety
+/// A query that runs has read it. The slot is an empty one for the table's rows.
+pub unsafe fn header(
+    table: pg_sys::Relation,
+    mut place: pg_sys::ItemPointerData,
+    slot: *mut pg_sys::TupleTableSlot,
+) -> Option<pg_sys::HeapTupleHeaderData> {
+    let any = &raw mut pg_sys::SnapshotAnyData;
+    // SAFETY: the caller's promise.
+    unsafe {
+        let is_there = (*slot).tts_ops == &raw const pg_sys::TTSOpsBufferHeapTuple
+            && pg_sys::table_tuple_fetch_row_version(table, &raw mut place, any, slot);
+        is_there.then(|| take_header(slot))
+    }
+}
+
+/// Empties a slot, and returns the header of its version.
+///
+/// # Safety
+/// It is a heap's, and has one.
+pub unsafe fn take_header(slot: *mut pg_sys::TupleTableSlot) -> pg_sys::HeapTupleHeaderData {
+    // SAFETY: the caller's promise; the slot keeps the page, under whose lock nobody changes the header.
+    unsafe {
+        let of_heap = slot.cast::<pg_sys::BufferHeapTupleTableSlot>();
+        pg_sys::LockBuffer((*of_heap).buffer, pg_sys::BUFFER_LOCK_SHARE.cast_signed());
+        let header = (*(*of_heap).base.tuple).t_data.read();
+        pg_sys::LockBuffer((*of_heap).buffer, pg_sys::BUFFER_LOCK_UNLOCK.cast_signed());
+        pg_sys::ExecClearTuple(slot);
+        header
+    }
+}
+
 /// The first of them who `is_meant`, with how it has the row. It may have ended.
 ///
 /// # Safety

@@ -5,7 +5,7 @@
 use super::{error, types};
 use crate::pg::proc::{self, ProcNo};
 use crate::pg::shmem::{self, Contested};
-use crate::pg::{lockwait, sqlrun};
+use crate::pg::{catalog, lockwait, sqlrun};
 use core::sync::atomic::AtomicU64;
 use core::sync::atomic::Ordering::Relaxed;
 use mtm_core::Gid;
@@ -82,25 +82,23 @@ impl Drop for Wanted {
 
 /// What the process that applies a transaction waits for.
 pub fn of(worker: ProcNo) -> Option<Contested> {
-    if let Some(relation) = lockwait::awaited_relation(worker) {
-        return Some(Contested { relation, row: None });
+    match lockwait::awaited_object(worker) {
+        Some((pg_sys::RelationRelationId, one)) => return Some(Contested::Relation(one.to_u32())),
+        Some((catalog::PAGES, one)) => {
+            return Some(Contested::LargeObject(one.to_u32()));
+        }
+        _ => {}
     }
     let [of, row] = shmem::wanted_row(worker)?;
     let (of, row) = (of.load(Relaxed), row.load(Relaxed));
-    let row = Some(((row >> 16) as u32, row as u16, (of >> 32) as u32));
-    (of != 0).then_some(Contested { relation: of as u32, row })
+    let row = ((row >> 16) as u32, row as u16, (of >> 32) as u32);
+    (of != 0).then_some(Contested::Row(of as u32, row))
 }
 
 /// The DETAIL of a lost conflict. It ends with the winner's node. Inside a transaction.
 pub fn detail(loser: Gid, winner: Gid, application: &str, contested: Option<Contested>) -> String {
-    let table = contested
-        .map(|both| sqlrun::relation_name(both.relation.into()))
-        .filter(|name| !name.is_empty());
-    let what = match (table, contested.and_then(key)) {
-        (Some(table), Some(key)) => format!("Both want the row {key} of table \"{table}\". "),
-        (Some(table), None) => format!("Both want table \"{table}\". "),
-        (None, _) => String::new(),
-    };
+    let what =
+        contested.and_then(describe).map(|what| format!("Both want {what}. ")).unwrap_or_default();
     let whose = match application {
         "" => String::new(),
         name => format!(", from application \"{name}\""),
@@ -111,10 +109,23 @@ pub fn detail(loser: Gid, winner: Gid, application: &str, contested: Option<Cont
     )
 }
 
-/// The key of the row, if its table has one and it can be read at once.
-fn key(contested: Contested) -> Option<String> {
-    let (block, place, written_by) = contested.row.filter(|(_, place, _)| *place != 0)?;
-    let table = pg_sys::Oid::from(contested.relation);
+/// `None` for a table that is gone.
+fn describe(contested: Contested) -> Option<String> {
+    let (table, row) = match contested {
+        Contested::LargeObject(object) => return Some(format!("large object {object}")),
+        Contested::Relation(table) => (table.into(), None),
+        Contested::Row(table, row) => (table.into(), Some(row)),
+    };
+    let name = Some(sqlrun::relation_name(table)).filter(|name| !name.is_empty())?;
+    Some(match row.and_then(|row| key(table, row)) {
+        Some(key) => format!("the row {key} of table \"{name}\""),
+        None => format!("table \"{name}\""),
+    })
+}
+
+/// The key of a [`Contested::Row`], if its table has one and it can be read at once.
+pub fn key(table: pg_sys::Oid, row: (u32, u16, u32)) -> Option<String> {
+    let (block, place, written_by) = Some(row).filter(|(_, place, _)| *place != 0)?;
     // SAFETY: inside a transaction, whose end releases the lock; the table is closed as it was opened.
     unsafe {
         if !crate::pg::xact::try_lock_for_reading(table)
@@ -146,7 +157,7 @@ unsafe fn key_at(
     // SAFETY: the caller's promise. The row may be dead, and so may be what it has out of line: that is not read.
     unsafe {
         let cache = pg_sys::SysCacheIdentifier::INDEXRELID as i32;
-        let row = pg_sys::SearchSysCache1(cache, pg_sys::RelationGetReplicaIndex(rel).into());
+        let row = pg_sys::SearchSysCache1(cache, catalog::key_index(rel).into());
         let index = &*pg_sys::GETSTRUCT(row.as_mut()?).cast::<pg_sys::FormData_pg_index>();
         // Such an index has columns only.
         let columns = index.indkey.values.as_slice(index.indnkeyatts as usize);

@@ -1,7 +1,7 @@
 //! The server's hooks for logins, statements and queries. What may pass, `hook/access.rs` says.
 
 use super::{single_statement, snapshot, upserts};
-use crate::locks::advisory;
+use crate::locks::{advisory, taken_row};
 use crate::pg::callbacks::{self, About};
 use crate::pg::compat::{self, Port};
 use crate::pg::parse::cells;
@@ -234,7 +234,7 @@ unsafe fn run_checked(desc: *mut pg_sys::QueryDesc, wanted: compat::Wanted) {
     unsafe {
         let afterwards = check_query((*desc).plannedstmt);
         let outer = RUNNING.replace((desc, wanted.count));
-        next_hook::run(PREVIOUS_RUN, desc, wanted);
+        taken_row::explaining(desc, || next_hook::run(PREVIOUS_RUN, desc, wanted));
         RUNNING.set(outer);
         upserts::query_ends(afterwards);
     }

@@ -536,6 +536,9 @@ fn may_prepare(gid: &Gid, keep: bool, changes: Option<(u32, Reach)>, changes_sch
             note.changes = changes;
             note.changes_schema = changes_schema;
         }
+        if let Some((number, _)) = changes {
+            state.recent.note_name(number, *gid);
+        }
     };
     machine::feed_after(Input::TryPrepare(*gid), note).contains(&Effect::WritePrepare(*gid))
 }
@@ -654,7 +657,7 @@ fn lost_conflict(gid: &Gid) -> Caught {
     let lost = shmem::node(|state| {
         let note = *state.notes.get_mut(gid)?;
         let winner = note.lost_to?;
-        Some((winner, state.application_of(&winner), note.lost_over))
+        Some((winner, state.recent.application_of(winner), note.lost_over))
     });
     let detail = lost.map_or_else(String::new, |(winner, application, wanted)| {
         let detail = |wanted| rows::contested::detail(*gid, winner, &application, wanted);

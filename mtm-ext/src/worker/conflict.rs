@@ -244,8 +244,7 @@ fn decide_between(theirs: &Gid, worker: proc::ProcNo, blockers: &[proc::ProcNo])
         if theirs_wins || none_wins {
             let wanted = contested::of(worker);
             // If others stand in between, the row may be one of theirs, and none of its client's business.
-            let held =
-                wanted.map(|one| Contested { row: one.row.filter(|_| blockers.len() == 1), ..one });
+            let held = wanted.map(|one| if blockers.len() == 1 { one } else { one.without_row() });
             abort_ours(ours, *theirs, theirs_wins, Some((*blocker, held)));
             if cluster::writes(Protocol::THIRD) {
                 dmq::send_wire(NodeSet::only(theirs.origin), &Wire::Whose(*theirs));

@@ -184,7 +184,7 @@ pub fn take(from: NodeId, message: &Wire<'_>) {
         }
         Wire::Referee(name) => shmem::peer(from).referee.store(*name, Ordering::Release),
         Wire::Whose(gid) => {
-            let application = shmem::node(|state| state.application_of(gid));
+            let application = shmem::node(|state| state.recent.application_of(*gid));
             let mut bytes = Vec::new();
             Wire::Application(*gid, &application).encode(&mut bytes);
             reply(from, &bytes);

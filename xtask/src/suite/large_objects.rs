@@ -21,6 +21,7 @@ checks!("large_objects":
     one_number_chosen_on_two_nodes,
     one_page_written_on_two_nodes,
     written_and_dropped_at_once,
+    the_loser_is_told_which_object,
     a_single_call_is_repeated,
     changed_right_after_a_commit_elsewhere,
     prepared_by_a_user,
@@ -234,6 +235,23 @@ fn race(a: &Arena, one: &str, two: &str) -> Result<[Result<(), SqlError>; 2]> {
         ensure!(is_retryable(error) || error.state == "23505", "the loser got {error}");
     }
     Ok([x, y])
+}
+
+/// What a process waits for is read without a lock, and may just be missed.
+fn the_loser_is_told_which_object(a: &Arena) -> Result<()> {
+    for (call, wanted) in [
+        ("SELECT lo_unlink(@)", "Both want large object @."),
+        ("SELECT lo_put(@, 0, 'new')", "Both want the row (loid, pageno)=(@, 0) of"),
+    ] {
+        until(wanted, Duration::from_secs(20), || {
+            let object = a.ask(3, "SELECT lo_from_bytea(0, 'old')")?;
+            let [call, wanted] = [call, wanted].map(|text| text.replace('@', &object));
+            let lost: Vec<_> = race(a, &call, &call)?.into_iter().filter_map(Result::err).collect();
+            ensure!(lost.iter().any(|error| error.detail.contains(&wanted)), "{lost:?}");
+            Ok(Some(()))
+        })?;
+    }
+    Ok(())
 }
 
 /// The second execution may meet the winner's commit, as a client of one server would.

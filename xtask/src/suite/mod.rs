@@ -105,6 +105,7 @@ mod operator_classes;
 mod optimistic;
 mod ordinary_roles;
 mod other_version;
+mod outdated_rows;
 mod over_time;
 mod overtaken;
 mod owners;
@@ -284,6 +285,7 @@ const GROUPS: &[&[Check]] = &[
     local_waits::CHECKS,
     row_orders::CHECKS,
     queue_heads::CHECKS,
+    outdated_rows::CHECKS,
     upsert_moments::CHECKS,
     exclusions::CHECKS,
     many_rows::CHECKS,

@@ -14,7 +14,8 @@ use super::{
     optimistic, row_at, sets_no_key, with_reader, with_watched,
 };
 use crate::locks::shared_rows;
-use crate::pg::callbacks::{Got, Policy};
+use crate::locks::taken_row;
+use crate::pg::callbacks::{Got, Policy, TakenRow};
 use crate::transaction::statement_hooks;
 use pgrx::pg_sys::{self, OnConflictAction, WCOKind};
 
@@ -265,7 +266,9 @@ impl Target {
             let key_only = matches!(&arbiters[..], [only] if only.hash.name == 0)
                 && pg_sys::list_length(named) == 1
                 && others.is_empty()
-                && !has_condition(state);
+                && !has_condition(state)
+                // If it is refused for the row that it meets, the error is to say which that is.
+                && !statement_hooks::keeps_its_snapshot();
             let looks = action == ONCONFLICT_NOTHING || action == ONCONFLICT_UPDATE && !key_only;
             let looks_at = looks.then(|| excluding(info).find(|at| is_arbiter(*at))).flatten();
             if looks_at.is_some() {
@@ -384,8 +387,9 @@ impl Target {
                     compat::conflicting_row(info, new, estate, (*info).ri_onConflictArbiterIndexes);
                 self.attempt.has_met = met.is_some();
                 let row = met.as_mut().and_then(|place| {
-                    let place = pg_sys::Datum::from(&raw mut *place);
-                    row_at(plan, (*info).ri_RelationDesc, place)
+                    let table = (*info).ri_RelationDesc;
+                    taken_row::note(estate, TakenRow { table, place: *place, strength: self.met });
+                    row_at(plan, table, pg_sys::Datum::from(&raw mut *place))
                 });
                 if self.attempt.last_met.replace(row).is_some_and(|last| last != row) && !by_key {
                     // It has no use for what it has got, which others may want.

@@ -323,19 +323,9 @@ impl Reader {
     ///
     /// # Safety
     /// As [`Self::name`].
-    unsafe fn header(&self, mut place: ItemPointerData) -> Option<pg_sys::HeapTupleHeaderData> {
-        let any = &raw mut pg_sys::SnapshotAnyData;
-        // SAFETY: the caller's promise.
-        unsafe {
-            let is_there = (*self.slot).tts_ops == &raw const pg_sys::TTSOpsBufferHeapTuple
-                && pg_sys::table_tuple_fetch_row_version(
-                    self.relation,
-                    &raw mut place,
-                    any,
-                    self.slot,
-                );
-            is_there.then(|| self.take_header())
-        }
+    unsafe fn header(&self, place: ItemPointerData) -> Option<pg_sys::HeapTupleHeaderData> {
+        // SAFETY: the caller's promise; the slot is one for this table's rows.
+        unsafe { row_lockers::header(self.relation, place, self.slot) }
     }
 
     /// Takes the server's lock of a version, as ON CONFLICT is about to.
@@ -367,22 +357,6 @@ impl Reader {
         }
     }
 
-    /// Empties the slot, and returns the header of its version.
-    ///
-    /// # Safety
-    /// It is a heap's, and has one.
-    unsafe fn take_header(&self) -> pg_sys::HeapTupleHeaderData {
-        // SAFETY: the caller's promise; the slot keeps the page, under whose lock nobody changes the header.
-        unsafe {
-            let slot = self.slot.cast::<pg_sys::BufferHeapTupleTableSlot>();
-            pg_sys::LockBuffer((*slot).buffer, pg_sys::BUFFER_LOCK_SHARE.cast_signed());
-            let header = (*(*slot).base.tuple).t_data.read();
-            pg_sys::LockBuffer((*slot).buffer, pg_sys::BUFFER_LOCK_UNLOCK.cast_signed());
-            pg_sys::ExecClearTuple(self.slot);
-            header
-        }
-    }
-
     /// Takes the server's lock of a version, if that needs no wait. After a wait of its own the server would go on with a
     /// version that nobody was asked for.
     ///
@@ -407,7 +381,7 @@ impl Reader {
                 0,
                 &raw mut failure,
             );
-            let header = self.take_header();
+            let header = row_lockers::take_header(self.slot);
             let has_one_holder = u32::from(header.t_infomask) & pg_sys::HEAP_XMAX_IS_MULTI == 0
                 && header.t_choice.t_heap.t_xmax == failure.xmax;
             match result {

@@ -2,6 +2,7 @@
 
 use super::health::Health;
 use super::notes::{Applications, Backend, Deferred, Note, Pause, RefusalCopy};
+use super::recent::Recent;
 use super::workers::{FREE_WORKER, WorkerSlot};
 use super::{Header, LOCKS, NODES};
 use crate::pg::proc::NO_PROC;
@@ -30,6 +31,7 @@ pub(super) struct Shared {
     pub(super) busy: *mut PlaceSet,
     pub(super) refusals: *mut Option<RefusalCopy>,
     pub(super) applications: *mut Applications,
+    pub(super) recent: *mut Recent,
     pub(super) wanted_rows: *mut [AtomicU64; 2],
     pub(super) n_backends: usize,
     pub(super) entries: *mut Slot<Entry>,
@@ -110,6 +112,7 @@ fn total() -> usize {
         + align(size_of::<PlaceSet>())
         + align(sizes.backends * size_of::<Option<RefusalCopy>>())
         + align(sizes.backends * size_of::<Applications>())
+        + align(size_of::<Recent>())
         + align(sizes.backends * size_of::<[AtomicU64; 2]>())
         + align(entries() * size_of::<Slot<Entry>>())
         + align(sizes.users * size_of::<Slot<User>>())
@@ -170,7 +173,8 @@ extern "C-unwind" fn startup() {
         let refusals = busy.add(align(size_of::<PlaceSet>()));
         let n_entries = entries();
         let applications = refusals.add(align(sizes.backends * size_of::<Option<RefusalCopy>>()));
-        let wanted_rows = applications.add(align(sizes.backends * size_of::<Applications>()));
+        let recent = applications.add(align(sizes.backends * size_of::<Applications>()));
+        let wanted_rows = recent.add(align(size_of::<Recent>()));
         let entries = wanted_rows.add(align(sizes.backends * size_of::<[AtomicU64; 2]>()));
         let users = entries.add(align(n_entries * size_of::<Slot<Entry>>()));
         let notes = users.add(align(sizes.users * size_of::<Slot<User>>()));
@@ -190,6 +194,7 @@ extern "C-unwind" fn startup() {
             busy: busy.cast(),
             refusals: refusals.cast(),
             applications: applications.cast(),
+            recent: recent.cast(),
             wanted_rows: wanted_rows.cast(),
             n_backends: sizes.backends,
             entries: entries.cast(),
@@ -245,6 +250,7 @@ unsafe fn format_memory(shared: &Shared) {
         shared.core.write(None);
         shared.deferred.write(Deferred::NONE);
         shared.busy.write(PlaceSet::EMPTY);
+        Recent::format(shared.recent);
         for i in 0..shared.n_backends {
             shared.backends.add(i).write(Backend::FREE);
             shared.refusals.add(i).write(None);

@@ -18,6 +18,7 @@ mod header;
 pub mod health;
 mod layout;
 mod notes;
+mod recent;
 mod text;
 mod workers;
 
@@ -144,6 +145,7 @@ pub fn node<R>(body: impl FnOnce(&mut NodeState) -> R) -> R {
                     shared.applications,
                     shared.n_backends,
                 ),
+                recent: &mut *shared.recent,
                 notes: Table::new(core::slice::from_raw_parts_mut(shared.notes, shared.n_notes)),
                 deferred: &mut *shared.deferred,
                 pause: &mut (*shared.header).pause,

@@ -2,9 +2,10 @@
 //! `mtm-campaigner`.
 
 use super::Text;
+use super::recent::{MAX_NAME, Recent};
 use crate::pg::proc::{self, ProcNo};
 use crate::pg::xact;
-use mtm_core::{GenNum, Gid, Instant, NodeId, NodeSet, Token};
+use mtm_core::{GenNum, Gid, Instant, LocalXid, NodeId, NodeSet, Token};
 use mtm_generations as generations;
 use mtm_node::group::{Arrival, Groups, Rhythm};
 use mtm_node::lock_manager::SessionsWait;
@@ -44,15 +45,24 @@ impl RefusalCopy {
 
 /// What two transactions both want.
 #[derive(Clone, Copy, Debug)]
-pub struct Contested {
+pub enum Contested {
     /// A table or an index.
-    pub relation: u32,
-    /// The block and the place of a row in it, and the transaction that has written that.
-    pub row: Option<(u32, u16, u32)>,
+    Relation(u32),
+    /// A table, the block and the place of a row in it, and the transaction that has written that.
+    Row(u32, (u32, u16, u32)),
+    /// A large object as a whole.
+    LargeObject(u32),
 }
 
-/// The longest `application_name`, in bytes.
-const MAX_NAME: usize = 63;
+impl Contested {
+    /// The same, without saying which row.
+    pub const fn without_row(self) -> Self {
+        match self {
+            Self::Row(table, _) => Self::Relation(table),
+            whole => whole,
+        }
+    }
+}
 
 /// Names for the error of a transaction that loses a conflict.
 #[derive(Clone, Copy)]
@@ -61,11 +71,13 @@ pub struct Applications {
     own: Text<MAX_NAME>,
     /// That of the transaction that it has lost against, once its origin has said it.
     pub winner: Option<Text<MAX_NAME>>,
+    /// That transaction, if it had ended by then.
+    ended_winner: Option<Gid>,
 }
 
 impl Applications {
     pub(super) fn of(own: &str) -> Self {
-        Self { own: Text::new(own), winner: None }
+        Self { own: Text::new(own), winner: None, ended_winner: None }
     }
 }
 
@@ -361,6 +373,8 @@ pub struct NodeState {
     pub refusals: &'static mut [Option<RefusalCopy>],
     /// By process, too.
     pub applications: &'static mut [Applications],
+    /// Also of those that have ended.
+    pub recent: &'static mut Recent,
     /// By transaction.
     pub notes: Table<'static, Note>,
     /// For the campaigner.
@@ -490,23 +504,36 @@ impl NodeState {
         };
         self.refusals[at] = None;
         self.note_busy();
-        if gid.is_some() {
+        if let Some(gid) = gid {
             self.applications[at] = Applications::of(&xact::application_name());
+            self.remember(gid);
         }
     }
 
-    /// The application that has announced this transaction; empty for a group, and for one that has ended.
-    pub fn application_of(&mut self, gid: &Gid) -> String {
-        let is_alone = self.followers_of(*gid).next().is_none();
-        let at = self.backend_of(gid).map(|(procno, _)| procno as usize).filter(|_| is_alone);
-        at.map(|at| self.applications[at].own.as_str().to_owned()).unwrap_or_default()
+    /// This process announces a transaction. A group has an application if all its members have the same.
+    fn remember(&mut self, gid: Gid) {
+        let of = |process: ProcNo| self.applications[process as usize].own;
+        let own = of(proc::my_procno());
+        let led = self.led_by(proc::my_procno());
+        let is_common = led.iter().all(|one| of(*one).as_str() == own.as_str());
+        self.recent.note_application(gid, if is_common { own } else { Text::new("") });
+        let numbers = led.iter().filter_map(|one| Some(self.backends[*one as usize].changes?.0));
+        for number in numbers.chain(xact::full_xid().map(LocalXid::short)) {
+            self.recent.note_name(number, gid);
+        }
+    }
+
+    /// This process has lost against a transaction that has ended, and waits to be told whose that was.
+    pub fn asks_whose(&mut self, gid: Gid) {
+        let mine = &mut self.applications[proc::my_procno() as usize];
+        (mine.winner, mine.ended_winner) = (None, Some(gid));
     }
 
     /// Tells those that have lost against this transaction whose it is. Returns whom to wake.
     pub fn name_winner(&mut self, gid: &Gid, application: &str) -> Vec<ProcNo> {
         let mut losers = Vec::new();
         for (at, backend) in self.backends.iter().enumerate() {
-            if backend.lost_to == Some(*gid) {
+            if backend.lost_to.or(self.applications[at].ended_winner) == Some(*gid) {
                 self.applications[at].winner = Some(Text::new(application));
                 losers.push(at as ProcNo);
             }
@@ -527,7 +554,7 @@ impl NodeState {
         self.mine().changes = Some((xid, tables));
         self.mine().follows = None;
         self.note_busy();
-        self.applications[proc::my_procno() as usize].winner = None;
+        self.applications[proc::my_procno() as usize] = Applications::of(&xact::application_name());
         let me = proc::my_procno();
         self.groups.returns(me, &mut self.backends[me as usize].rhythm, now);
         self.mine().departed = now;

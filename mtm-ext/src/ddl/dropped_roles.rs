@@ -4,7 +4,7 @@ use super::concurrently::queried_oids;
 use super::temporary_dependencies::is_in_temporary_schema;
 use super::{acl, applying, describe, owned_objects};
 use crate::pg::lockwait::Object;
-use crate::pg::parse::{elements, tag};
+use crate::pg::parse::{existing_roles, tag};
 use crate::pg::{rights, xact};
 use crate::report;
 use pgrx::PgSqlErrorCode;
@@ -30,13 +30,12 @@ pub(super) const NEEDED_ELSEWHERE: &str =
 /// # Safety
 /// `stmt` is a statement of the parser, inside a transaction.
 pub(super) unsafe fn prepare(stmt: *const pg_sys::Node) {
-    // SAFETY: read as what its tag says; the look-up gives 0 for a role that is missing.
+    // SAFETY: read as what its tag says.
     let roles = unsafe {
         if tag(stmt) != NodeTag::T_DropRoleStmt {
             return;
         }
-        let named = elements::<pg_sys::RoleSpec>((*stmt.cast::<pg_sys::DropRoleStmt>()).roles);
-        named.into_iter().map(|role| pg_sys::get_rolespec_oid(role, true)).collect::<Vec<_>>()
+        existing_roles((*stmt.cast::<pg_sys::DropRoleStmt>()).roles)
     };
     let needed = queried_oids(&format!(
         "SELECT DISTINCT refobjid FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND (dbid NOT IN (0, {here}) \

@@ -9,7 +9,7 @@ use super::describe::is_comparable;
 use super::local_objects::is_here_only;
 use super::{applying, context, describe, message};
 use crate::pg::catalog::{self, Object};
-use crate::pg::parse::{elements, tag};
+use crate::pg::parse::{existing_roles, tag};
 use crate::pg::{session, xact};
 use crate::rows::large_objects;
 use crate::transaction::statement_hooks;
@@ -89,9 +89,7 @@ pub(super) unsafe fn of(stmt: *const pg_sys::Node) -> Option<Set> {
             }
             _ => return None,
         };
-        let roles = elements::<pg_sys::RoleSpec>(roles).into_iter();
-        let roles = roles.map(|role| pg_sys::get_rolespec_oid(role, true)).collect();
-        Some(Set { roles, with_rights })
+        Some(Set { roles: existing_roles(roles), with_rights })
     }
 }
 

@@ -87,8 +87,7 @@ unsafe fn obstacle(taken: TakenRow, mut version: HeapTupleHeaderData) -> Option<
             return Some(writer);
         }
         // A deleted version points to itself.
-        let both = pgrx::itemptr::item_pointer_get_both;
-        place = Some(version.t_ctid).filter(|next| both(*next) != both(place))?;
+        place = Some(version.t_ctid).filter(|next| !row_lockers::is_same_place(*next, place))?;
         // SAFETY: the snapshot keeps all later versions in their places.
         version = unsafe { header(taken.table, place) }?;
     }

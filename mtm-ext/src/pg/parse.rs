@@ -216,6 +216,18 @@ pub(crate) unsafe fn tag<T>(node: *const T) -> pg_sys::NodeTag {
     unsafe { (*node.cast::<pg_sys::Node>()).type_ }
 }
 
+/// The roles of a list that exist.
+///
+/// # Safety
+/// A list of the parser's names of roles, inside a transaction.
+pub(crate) unsafe fn existing_roles(names: *mut pg_sys::List) -> Vec<pg_sys::Oid> {
+    // SAFETY: the caller's promise; look-ups that give 0 for what is missing. To a policy that number means everybody.
+    unsafe {
+        let found = elements(names).into_iter().map(|name| pg_sys::get_rolespec_oid(name, true));
+        found.filter(|role| *role != pg_sys::InvalidOid).collect()
+    }
+}
+
 /// The text of a list of String nodes, such as a qualified name.
 ///
 /// # Safety

@@ -2,6 +2,12 @@
 
 use pgrx::pg_sys::{self, TransactionId};
 
+/// Whether two versions of one table are at the same place.
+pub fn is_same_place(mut one: pg_sys::ItemPointerData, mut other: pg_sys::ItemPointerData) -> bool {
+    // SAFETY: compares two variables of ours.
+    unsafe { pg_sys::ItemPointerEquals(&raw mut one, &raw mut other) }
+}
+
 /// That of the version at this place, if the table is a heap.
 ///
 /// # Safety

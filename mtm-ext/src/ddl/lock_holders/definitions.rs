@@ -8,7 +8,7 @@ use super::{locker, new_names, signatures, tables};
 use crate::ddl::{grant_targets, temporary_dependencies};
 use crate::locks::row_wait::hash_name;
 use crate::pg::callbacks::{Got, Policy, callbacks};
-use crate::pg::parse::{bytes, elements, look_up, strings, tag};
+use crate::pg::parse::{bytes, commands, elements, look_up, strings, tag};
 use crate::pg::{catalog, compat, rights};
 use mtm_node::lock_manager::Strength;
 use pgrx::pg_sys::{self, NodeTag, ObjectType, Oid};
@@ -70,7 +70,7 @@ pub(super) unsafe fn lock_behind_table(stmt: *const pg_sys::Node) {
                 let names = elements((*stmt.cast::<pg_sys::DropStmt>()).objects).into_iter();
                 names.filter_map(|one| unlocked(pg_sys::makeRangeVarFromNameList(one))).collect()
             }
-            NodeTag::T_AlterTableStmt => clustered_on(&*stmt.cast()),
+            NodeTag::T_AlterTableStmt => clustered_on(stmt),
             _ => return,
         }
     };
@@ -80,14 +80,14 @@ pub(super) unsafe fn lock_behind_table(stmt: *const pg_sys::Node) {
 }
 
 /// # Safety
-/// A statement of the parser, inside a transaction.
-unsafe fn clustered_on(alter: &pg_sys::AlterTableStmt) -> Vec<Object> {
+/// An ALTER TABLE of the parser, inside a transaction.
+unsafe fn clustered_on(stmt: *const pg_sys::Node) -> Vec<Object> {
     // SAFETY: the caller's promise: such a command names an index in its table's schema. Look-ups that give 0 for what is missing.
     unsafe {
-        let schema = pg_sys::get_rel_namespace(look_up(alter.relation));
-        elements::<pg_sys::AlterTableCmd>(alter.cmds)
+        let table = look_up((*stmt.cast::<pg_sys::AlterTableStmt>()).relation);
+        let schema = pg_sys::get_rel_namespace(table);
+        commands(stmt, pg_sys::AlterTableType::AT_ClusterOn)
             .into_iter()
-            .filter(|command| (**command).subtype == pg_sys::AlterTableType::AT_ClusterOn)
             .map(|command| relation(pg_sys::get_relname_relid((*command).name, schema)))
             .collect()
     }

@@ -29,7 +29,7 @@ pub(in crate::ddl) unsafe fn enter_table_of_part(stmt: *const pg_sys::Node) -> O
     let table = unsafe { table_of_part(stmt) }?;
     // SAFETY: the caller's promise.
     if unsafe { excludes_everybody(stmt) } {
-        // It is a locker of the table. Two that shared its row first would wait for each other.
+        // It is a locker of the table. Two that shared its row first would wait for each other. The hook's own call finds all held.
         // SAFETY: the caller's promise.
         unsafe { super::await_users_elsewhere(stmt, false) };
     } else if (callbacks().locks_rows)()

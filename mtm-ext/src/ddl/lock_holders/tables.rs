@@ -11,7 +11,7 @@ use super::targets::Target;
 use super::views;
 use crate::ddl::{maintenance, owned_objects};
 use crate::pg::encoding::SqlText;
-use crate::pg::parse::{elements, look_up, tag};
+use crate::pg::parse::{elements, existing_roles, look_up, tag};
 use crate::pg::spi::Spi;
 use crate::pg::{catalog, compat, inheritance, sqlrun, sys};
 use core::ffi::c_char;
@@ -73,13 +73,13 @@ impl Tables {
                 NodeTag::T_DropOwnedStmt => {
                     let drop = &*stmt.cast::<pg_sys::DropOwnedStmt>();
                     let reach = dependents::reach(drop.behavior).as_bytes();
-                    let roles = roles(drop.roles);
+                    let roles = existing_roles(drop.roles);
                     tables.of_roles(dependents::DROPPED_WITH_OWNED, &roles, reach);
                     tables.of_roles(dependents::WITH_POLICIES, &roles, &array(&roles));
                     (tables.wholes, tables.drops) = (owned_objects::property(stmt), true);
                 }
                 NodeTag::T_ReassignOwnedStmt => {
-                    let roles = roles((*stmt.cast::<pg_sys::ReassignOwnedStmt>()).roles);
+                    let roles = existing_roles((*stmt.cast::<pg_sys::ReassignOwnedStmt>()).roles);
                     tables.of_roles(dependents::OWNED, &roles, b"");
                 }
                 NodeTag::T_AlterDomainStmt => {
@@ -589,18 +589,6 @@ fn ask(query: &str, (class, object): Object, name: &[u8]) -> Vec<Oid> {
     sqlrun::with_snapshot(|| found = ask());
     let found = found.unwrap_or_else(|error| pgrx::error!("tables of the database: {error}"));
     found.into_iter().flatten().collect()
-}
-
-/// The roles of a list that exist.
-///
-/// # Safety
-/// A list of the parser's names of roles, inside a transaction.
-unsafe fn roles(names: *mut pg_sys::List) -> Vec<Oid> {
-    // SAFETY: the caller's promise; look-ups that give 0 for what is missing. To a policy that number means everybody.
-    unsafe {
-        let found = elements(names).into_iter().map(|name| pg_sys::get_rolespec_oid(name, true));
-        found.filter(|role| *role != pg_sys::InvalidOid).collect()
-    }
 }
 
 /// The text of an `oid[]`, as a word for [`ask`].

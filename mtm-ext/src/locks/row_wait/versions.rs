@@ -103,7 +103,7 @@ impl Reader {
                 }
                 // It may only have been replaced, or rolled back, since it was the latest.
                 let before = core::mem::replace(&mut last, self.latest(place));
-                if are_equal(before, last) {
+                if row_lockers::is_same_place(before, last) {
                     return found;
                 }
             }
@@ -171,7 +171,7 @@ impl Reader {
                 pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ.cast_signed();
             !is_there
                 && (has_one_snapshot && strength > Strength::KeyShare
-                    || are_equal(self.latest(place), place))
+                    || row_lockers::is_same_place(self.latest(place), place))
         }
     }
 
@@ -391,9 +391,4 @@ impl Reader {
             }
         }
     }
-}
-
-fn are_equal(mut one: ItemPointerData, mut other: ItemPointerData) -> bool {
-    // SAFETY: compares two variables of ours.
-    unsafe { pg_sys::ItemPointerEquals(&raw mut one, &raw mut other) }
 }

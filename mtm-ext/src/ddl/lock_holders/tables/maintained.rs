@@ -1,10 +1,10 @@
 //! The tables of statements that leave their columns and constraints as they are.
 
 use super::recursion::Recursion;
-use super::{ALL, CHANGES, INDEX, Tables, array, ask, roles};
+use super::{ALL, CHANGES, INDEX, Tables, array, ask};
 use crate::ddl::grant_targets;
 use crate::pg::compat;
-use crate::pg::parse::{elements, look_up, tag};
+use crate::pg::parse::{elements, existing_roles, look_up, tag};
 use pgrx::pg_sys::{self, NodeTag, ObjectType};
 
 const ALL_BUT_READERS: i32 = pg_sys::ExclusiveLock.cast_signed();
@@ -88,7 +88,7 @@ impl Tables {
         unsafe {
             let [from, to] = [all.orig_tablespacename, all.new_tablespacename]
                 .map(|name| pg_sys::get_tablespace_oid(name, true));
-            let owners = roles(all.roles);
+            let owners = existing_roles(all.roles);
             let is_closed =
                 ask(OPEN_TABLESPACE, (pg_sys::TableSpaceRelationId, to), b"").is_empty();
             if from == to || is_closed || owners.is_empty() != all.roles.is_null() {

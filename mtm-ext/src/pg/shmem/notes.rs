@@ -554,11 +554,14 @@ impl NodeState {
         self.mine().changes = Some((xid, tables));
         self.mine().follows = None;
         self.note_busy();
-        self.applications[proc::my_procno() as usize] = Applications::of(&xact::application_name());
         let me = proc::my_procno();
         self.groups.returns(me, &mut self.backends[me as usize].rhythm, now);
         self.mine().departed = now;
         let arrival = self.groups.arrive(me, now);
+        // Another one may announce it. Who does so himself gives the name then.
+        if !matches!(arrival, Arrival::Alone) {
+            self.applications[me as usize] = Applications::of(&xact::application_name());
+        }
         match arrival {
             Arrival::Alone => self.mine().under_way = true,
             Arrival::Leads => {}

@@ -3,7 +3,7 @@
 use crate::pg::callbacks::{TakenRow, callbacks};
 use crate::pg::parse::oids;
 use crate::pg::rights::{self, User};
-use crate::pg::{catalog, compat, encoding, row_lockers, sqlrun};
+use crate::pg::{compat, encoding, row_lockers, sqlrun};
 use crate::rows::contested;
 use crate::transaction::statement_hooks::keeps_its_snapshot;
 use mtm_node::lock_manager::Strength;
@@ -113,7 +113,7 @@ unsafe fn may_read_keys(role: Oid, open: pg_sys::Relation) -> bool {
     use pg_sys::AclResult::ACLCHECK_OK;
     // SAFETY: look-ups of tables that exist, inside a transaction. A partition has the columns of those above it.
     unsafe {
-        let (table, key) = ((*open).rd_id, catalog::key_columns(open).unwrap_or_default());
+        let (table, key) = ((*open).rd_id, contested::naming_columns(open));
         let above = match pg_sys::get_rel_relispartition(table) {
             true => oids(compat::get_partition_ancestors(table)),
             false => Vec::new(),

@@ -85,7 +85,7 @@ unsafe fn inserted(open: &Open, slots: &[*mut pg_sys::TupleTableSlot], pending: 
         let wanted = new_row(open, slots[0]);
         for slot in slots {
             wanted.move_to((**slot).tts_tid);
-            pending.inserted(open, *slot, index_entries(open, *slot, None));
+            pending.inserted(open, *slot, index_entries(open, *slot, None, &wanted));
         }
     }
 }
@@ -172,21 +172,62 @@ unsafe fn complete(open: &Open, slot: *mut pg_sys::TupleTableSlot, command: pg_s
     }
 }
 
+/// While this exists, the server sees one of a table's open indexes at a time. It does not say in which one it waits.
+struct OneByOne {
+    table: *mut pg_sys::ResultRelInfo,
+    count: usize,
+    indexes: *mut pg_sys::Relation,
+    infos: *mut *mut pg_sys::IndexInfo,
+}
+
+impl OneByOne {
+    /// # Safety
+    /// The table's indexes stay open, and nobody else looks at them, until this is dropped.
+    unsafe fn new(table: *mut pg_sys::ResultRelInfo) -> Self {
+        // SAFETY: the caller's promise.
+        let open = unsafe { &*table };
+        let (indexes, infos) = (open.ri_IndexRelationDescs, open.ri_IndexRelationInfo);
+        Self { table, count: open.ri_NumIndices as usize, indexes, infos }
+    }
+
+    /// Lets the server see so many from this one on.
+    fn show(&self, first: usize, count: usize) {
+        // SAFETY: the promise of `new`; these are some of all.
+        unsafe {
+            (*self.table).ri_IndexRelationDescs = self.indexes.wrapping_add(first);
+            (*self.table).ri_IndexRelationInfo = self.infos.wrapping_add(first);
+            (*self.table).ri_NumIndices = count as i32;
+        }
+    }
+}
+
+impl Drop for OneByOne {
+    fn drop(&mut self) {
+        self.show(0, self.count);
+    }
+}
+
 /// # Safety
 /// The slot's row has just been stored.
 unsafe fn index_entries(
     open: &Open,
     slot: *mut pg_sys::TupleTableSlot,
     update: Option<compat::IndexUpdate>,
+    wanted: &Wanted,
 ) -> *mut pg_sys::List {
     // SAFETY: the indexes are open.
     unsafe {
-        if (*open.relinfo).ri_NumIndices == 0 {
-            return core::ptr::null_mut();
+        let Open { relinfo, estate, tolerant, .. } = *open;
+        let (all, mut doubtful) = (OneByOne::new(relinfo), core::ptr::null_mut());
+        for at in 0..all.count {
+            all.show(at, 1);
+            wanted.enter((**all.indexes.add(at)).rd_id);
+            let its = compat::insert_index_entries(relinfo, slot, estate, update, tolerant);
+            if !its.is_null() {
+                doubtful = pg_sys::list_concat(doubtful, its);
+            }
         }
-        let doubtful =
-            compat::insert_index_entries(open.relinfo, slot, open.estate, update, open.tolerant);
-        if !doubtful.is_null() && !open.tolerant.is_null() {
+        if !doubtful.is_null() && !tolerant.is_null() {
             lenience::note_duplicate();
         }
         doubtful
@@ -211,8 +252,7 @@ unsafe fn try_update(
         let attempt = attempt(result);
         if matches!(attempt, Attempt::Done) {
             keyless_scan::written(rel, slot);
-            let _wanted = new_row(open, slot);
-            let recheck = index_entries(open, slot, Some(indexes));
+            let recheck = index_entries(open, slot, Some(indexes), &new_row(open, slot));
             pending.updated(open, slot, recheck);
         }
         attempt

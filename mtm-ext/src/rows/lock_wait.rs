@@ -30,7 +30,7 @@ pub(super) unsafe fn wait_for_row(
     let queue = crate::pg::row_lockers::queue_lock(mode);
     let rel = open.rel;
     // SAFETY: the caller's promise.
-    let _wanted = unsafe { Wanted::row(rel, tid, contested::writer(open.local)) };
+    let _wanted = unsafe { Wanted::row(rel, tid, contested::writer_at(rel, tid, open.local)) };
     let queued = &mut open.queued;
     // SAFETY: the caller's promise; the lock is given back at the row's end.
     let mut enqueue = || unsafe {

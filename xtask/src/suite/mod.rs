@@ -27,6 +27,7 @@ mod concurrent_definitions;
 mod concurrently;
 mod concurrently_races;
 mod conflicts;
+mod contested_rows;
 mod continuous;
 mod crowds;
 mod custom_settings;
@@ -286,6 +287,7 @@ const GROUPS: &[&[Check]] = &[
     row_orders::CHECKS,
     queue_heads::CHECKS,
     outdated_rows::CHECKS,
+    contested_rows::CHECKS,
     upsert_moments::CHECKS,
     exclusions::CHECKS,
     many_rows::CHECKS,

@@ -13,6 +13,7 @@ checks!("outdated_rows":
     also_after_a_wait,
     also_for_a_row_that_has_moved,
     keys_are_for_who_may_read_them,
+    a_row_without_a_key_is_named_by_its_values,
     no_other_row_is_blamed,
     nor_a_writer_who_is_not_in_the_way,
     also_when_commits_are_grouped,
@@ -147,6 +148,22 @@ fn keys_are_for_who_may_read_them(a: &Arena) -> Result<()> {
             let said = detail(&loser, loses, &winner, replaces)?;
             expect(a, &said, &blames(row, "or_secret", 2), &format!("{rights}; {loses}"))?;
         }
+    }
+    Ok(())
+}
+
+fn a_row_without_a_key_is_named_by_its_values(a: &Arena) -> Result<()> {
+    role(a, "or_keyless")?;
+    a.run(
+        1,
+        "CREATE TABLE or_keyless(id int, gone int, word text); ALTER TABLE or_keyless DROP gone;
+         INSERT INTO or_keyless VALUES (7, 'a'); GRANT UPDATE ON or_keyless TO or_keyless",
+    )?;
+    let (loser, winner) = (session_of(a, 1, "or_keyless")?, billing(a, 2)?);
+    let updates = "UPDATE public.or_keyless SET id = 7";
+    for (column, row) in [("id", "A row"), ("word", "The row (id, word)=(7, a)")] {
+        a.run(1, &format!("GRANT SELECT ({column}) ON or_keyless TO or_keyless"))?;
+        expect(a, &detail(&loser, updates, &winner, updates)?, &blames(row, "or_keyless", 2), row)?;
     }
     Ok(())
 }

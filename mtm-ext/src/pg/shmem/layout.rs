@@ -32,7 +32,7 @@ pub(super) struct Shared {
     pub(super) refusals: *mut Option<RefusalCopy>,
     pub(super) applications: *mut Applications,
     pub(super) recent: *mut Recent,
-    pub(super) wanted_rows: *mut [AtomicU64; 2],
+    pub(super) wanted_rows: *mut [AtomicU64; 3],
     pub(super) n_backends: usize,
     pub(super) entries: *mut Slot<Entry>,
     pub(super) n_entries: usize,
@@ -113,7 +113,7 @@ fn total() -> usize {
         + align(sizes.backends * size_of::<Option<RefusalCopy>>())
         + align(sizes.backends * size_of::<Applications>())
         + align(size_of::<Recent>())
-        + align(sizes.backends * size_of::<[AtomicU64; 2]>())
+        + align(sizes.backends * size_of::<[AtomicU64; 3]>())
         + align(entries() * size_of::<Slot<Entry>>())
         + align(sizes.users * size_of::<Slot<User>>())
         + align(sizes.notes * size_of::<Slot<Note>>())
@@ -175,7 +175,7 @@ extern "C-unwind" fn startup() {
         let applications = refusals.add(align(sizes.backends * size_of::<Option<RefusalCopy>>()));
         let recent = applications.add(align(sizes.backends * size_of::<Applications>()));
         let wanted_rows = recent.add(align(size_of::<Recent>()));
-        let entries = wanted_rows.add(align(sizes.backends * size_of::<[AtomicU64; 2]>()));
+        let entries = wanted_rows.add(align(sizes.backends * size_of::<[AtomicU64; 3]>()));
         let users = entries.add(align(n_entries * size_of::<Slot<Entry>>()));
         let notes = users.add(align(sizes.users * size_of::<Slot<User>>()));
         let workers = notes.add(align(sizes.notes * size_of::<Slot<Note>>()));

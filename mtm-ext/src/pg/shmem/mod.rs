@@ -69,10 +69,10 @@ pub fn header() -> &'static Header {
     unsafe { &*shared().header }
 }
 
-/// The table and the row that this process may be waiting for while it applies a transaction.
+/// The table, the row and the index in which this process may be waiting while it applies a transaction.
 pub fn wanted_row(
     procno: super::proc::ProcNo,
-) -> Option<&'static [core::sync::atomic::AtomicU64; 2]> {
+) -> Option<&'static [core::sync::atomic::AtomicU64; 3]> {
     let shared = shared();
     // SAFETY: as for the header; there is one for each process.
     let all = unsafe { core::slice::from_raw_parts(shared.wanted_rows, shared.n_backends) };

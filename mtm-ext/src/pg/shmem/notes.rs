@@ -50,6 +50,8 @@ pub enum Contested {
     Relation(u32),
     /// A table, the block and the place of a row in it, and the transaction that has written that.
     Row(u32, (u32, u16, u32)),
+    /// The same of a new row, and the index that admits its values only once.
+    Entry(u32, (u32, u16, u32), u32),
     /// A large object as a whole.
     LargeObject(u32),
 }
@@ -58,7 +60,7 @@ impl Contested {
     /// The same, without saying which row.
     pub const fn without_row(self) -> Self {
         match self {
-            Self::Row(table, _) => Self::Relation(table),
+            Self::Row(table, _) | Self::Entry(table, ..) => Self::Relation(table),
             whole => whole,
         }
     }

@@ -10,6 +10,7 @@ use crate::pg::catalog::qualified_name;
 use crate::pg::compat::attributes;
 use crate::pg::rights::{self, User};
 use crate::pg::sqlrun;
+use crate::rows::contested::Wanted;
 use crate::rows::{error, function_rights, query_as_owner, target};
 
 /// How many plans are kept.
@@ -299,6 +300,7 @@ impl Plans {
             function_rights::refuse_left();
         }
         question.lock_schemas();
+        let _wanted = Wanted::in_table(question.table);
         let before =
             function_rights::adopt(question.table, crate::rows::function_timeout::Work::Search);
         let owner = User::of_owner(question.table).past_policies();

@@ -15,6 +15,7 @@ use super::by_query::{Plans, Question, relkind, table_name};
 use super::foreign_keys::parent_question;
 use crate::pg::compat::{self, ForeignKeyRow};
 use crate::pg::parse::oids;
+use crate::rows::contested::{Wanted, writer_at};
 use crate::rows::find::{ScanMemory, holder};
 use crate::rows::lock_wait::wait_for;
 use crate::rows::types::is_built_in;
@@ -298,8 +299,8 @@ impl ShapeColumn {
 /// What became of one attempt to lock a row.
 enum Attempt {
     Held,
-    /// This transaction must end first.
-    Busy(pg_sys::TransactionId),
+    /// This transaction must end first, which has the row at this place.
+    Busy(pg_sys::TransactionId, pg_sys::ItemPointerData),
     /// The row has changed under us.
     Again,
 }
@@ -371,7 +372,12 @@ impl Probe {
                     None => return false,
                     Some(Attempt::Held) => return true,
                     Some(Attempt::Again) => {}
-                    Some(Attempt::Busy(xid)) => wait_for(xid, || {}),
+                    Some(Attempt::Busy(xid, tid)) => {
+                        // The scan may have gone on to another version.
+                        pg_sys::ExecClearTuple(self.slot);
+                        let _wanted = Wanted::row(table, tid, writer_at(table, tid, self.slot));
+                        wait_for(xid, || {});
+                    }
                 }
             }
         }
@@ -394,12 +400,12 @@ impl Probe {
                 let attempt = if inserter == pg_sys::InvalidTransactionId {
                     self.lock()
                 } else {
-                    Attempt::Busy(inserter)
+                    Attempt::Busy(inserter, (*self.slot).tts_tid)
                 };
                 match attempt {
                     Attempt::Held => return Some(Attempt::Held),
                     Attempt::Again => best = Some(Attempt::Again),
-                    Attempt::Busy(_) => best = best.or(Some(attempt)),
+                    Attempt::Busy(..) => best = best.or(Some(attempt)),
                 }
             }
             best
@@ -427,9 +433,8 @@ impl Probe {
             );
             match result {
                 pg_sys::TM_Result::TM_Ok => Attempt::Held,
-                pg_sys::TM_Result::TM_WouldBlock => {
-                    holder(self.slot, KEY_SHARE).map_or(Attempt::Again, Attempt::Busy)
-                }
+                pg_sys::TM_Result::TM_WouldBlock => holder(self.slot, KEY_SHARE)
+                    .map_or(Attempt::Again, |xid| Attempt::Busy(xid, tid)),
                 _ => Attempt::Again,
             }
         }

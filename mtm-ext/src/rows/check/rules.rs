@@ -4,6 +4,7 @@ use core::cell::OnceCell;
 use pgrx::pg_sys::{self, Oid};
 
 use crate::pg::memory::memory_context;
+use crate::rows::contested::Wanted;
 use crate::rows::function_rights;
 
 /// A check that some changes of a table's rows need.
@@ -150,6 +151,8 @@ pub(super) unsafe fn recheck_unique(
             for row in rows {
                 pgrx::check_for_interrupts!();
                 (*slot).tts_tid = *row;
+                let wanted = Wanted::row(rel, *row, pg_sys::GetCurrentTransactionId());
+                wanted.enter(index);
                 pg_sys::unique_key_recheck(&mut call);
                 pg_sys::MemoryContextReset(memory);
             }

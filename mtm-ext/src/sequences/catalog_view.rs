@@ -48,7 +48,7 @@ unsafe extern "C-unwind" fn planner(
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the server's arguments; planning may scribble on its query.
     unsafe {
-        if !reads_catalog() {
+        if !may_read_sequences() {
             return next_hook::plan(PREVIOUS, query, text, options, params);
         }
         // The plan may have a sequence's value in it, and then asks for no rights when it runs.
@@ -61,9 +61,9 @@ unsafe extern "C-unwind" fn planner(
 }
 
 /// Whether this transaction has read the catalog of sequences of a cluster's database: a query that
-/// does so holds a lock on it before it is planned. All other queries cost a look into a table of
-/// this process.
-extern "C-unwind" fn reads_catalog() -> bool {
+/// does so holds a lock on it before it is planned. Or it is a dump, which needs no catalog if it is of
+/// rows alone. All other queries cost a look into a table of this process.
+extern "C-unwind" fn may_read_sequences() -> bool {
     let header = shmem::header();
     if header.configured.load(Ordering::Acquire) == 0
         || xact::my_database() != header.database.load(Ordering::Relaxed)
@@ -78,7 +78,7 @@ extern "C-unwind" fn reads_catalog() -> bool {
         locktag_type: pg_sys::LockTagType::LOCKTAG_RELATION as u8,
         locktag_lockmethodid: pg_sys::DEFAULT_LOCKMETHOD as u8,
     };
-    compat::holds_lock(&tag, pg_sys::AccessShareLock as i32)
+    pg_dump::is_reading() || compat::holds_lock(&tag, pg_sys::AccessShareLock as i32)
 }
 
 /// Looks for the catalog in a query and all queries in it.

@@ -92,7 +92,12 @@ fn shown_in_every_kind_of_query(a: &Arena) -> Result<()> {
 
 /// The statements with which `pg_dump` makes the sequences and tables of this group again.
 fn dump(a: &Arena, id: usize) -> Result<String> {
+    dump_with(a, id, &[])
+}
+
+fn dump_with(a: &Arena, id: usize, options: &[&str]) -> Result<String> {
     let mut command = client("pg_dump");
+    command.args(options);
     let port = a.cluster.node(id)?.port.to_string();
     command.args([
         "-h",
@@ -142,9 +147,10 @@ fn a_dump_is_behind_all_nodes(a: &Arena) -> Result<()> {
         expected.push(format!("SELECT pg_catalog.setval('public.{name}', {last}, true);"));
     }
     for id in a.ids() {
-        let dump = dump(a, id)?;
-        for line in &expected {
-            ensure!(dump.contains(line), "node {id} does not say {line}\n{dump}");
+        for dump in [dump(a, id)?, dump_with(a, id, &["--data-only"])?] {
+            for line in &expected {
+                ensure!(dump.contains(line), "node {id} does not say {line}\n{dump}");
+            }
         }
     }
     a.run(2, "DROP SEQUENCE dn_used, dn_used_down")?;

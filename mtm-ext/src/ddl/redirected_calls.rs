@@ -4,7 +4,7 @@
 //!
 //! The planner puts the bodies of simple SQL functions into the query after that, so functions with such
 //! calls are kept whole: then their bodies are planned by themselves. Where an expression
-//! is evaluated without the planner, `setval()` is refused and the others warn (`object_access`). Locks and notifications
+//! is evaluated without the planner, `setval()` is refused and the others warn (`object_access`). Calls
 //! in the arguments of CALL are exchanged: no other such expression passes a hook between its analysis and its evaluation.
 
 use crate::locks::advisory;
@@ -80,7 +80,8 @@ unsafe extern "C-unwind" fn keep_whole(function: pg_sys::Oid) -> bool {
 }
 
 fn has_call(source: &str) -> bool {
-    ["setval", "advisory", "pg_notify", "emit_message", "sequence_last_value"]
+    // The last ones are for what shows sequences as they were defined, and how far they are.
+    ["setval", "advisory", "pg_notify", "emit_message", "pg_sequence", "schema.sequences"]
         .iter()
         .any(|name| source.contains(name))
 }
@@ -160,17 +161,10 @@ unsafe extern "C-unwind" fn copy(pstmt: *mut pg_sys::PlannedStmt) -> *mut pg_sys
 
 /// A plain frame within the server's walker.
 unsafe extern "C-unwind" fn redirect_argument(node: *mut pg_sys::Node, none: *mut c_void) -> bool {
-    // SAFETY: null or a node, read as what its tag says; our function has the same arguments and result as the server's.
+    // SAFETY: null or a node, read as what its tag says.
     unsafe {
         if !node.is_null() && (*node).type_ == NodeTag::T_FuncExpr {
-            let call = node.cast::<pg_sys::FuncExpr>();
-            redirect_lock(call);
-            if (*call).funcid.to_u32() == pg_sys::F_PG_NOTIFY
-                && let ours = notify::ours()
-                && ours != pg_sys::InvalidOid
-            {
-                (*call).funcid = ours;
-            }
+            redirect_call(node.cast(), true);
         }
         expression_tree_walker(node, redirect_argument, none)
     }
@@ -288,8 +282,7 @@ unsafe extern "C-unwind" fn redirect(node: *mut pg_sys::Node, context: *mut c_vo
     if node.is_null() {
         return false;
     }
-    // SAFETY: a node of the query, read as what its tag says, and the bool of `planner`; our function has the same
-    // arguments and result as the server's.
+    // SAFETY: a node of the query, read as what its tag says, and the bool of `planner`.
     unsafe {
         match (*node).type_ {
             NodeTag::T_Query => {
@@ -297,29 +290,34 @@ unsafe extern "C-unwind" fn redirect(node: *mut pg_sys::Node, context: *mut c_vo
                 position_view::replace_sequences(node.cast());
                 return false;
             }
-            NodeTag::T_FuncExpr => {
-                let call = node.cast::<pg_sys::FuncExpr>();
-                let all = *context.cast::<bool>();
-                if all {
-                    redirect_lock(call);
-                }
-                let ours = match (*call).funcid.to_u32() {
-                    pg_sys::F_PG_NOTIFY => notify::ours(),
-                    pg_sys::F_SETVAL_REGCLASS_INT8 if all => our_setval(2),
-                    pg_sys::F_SETVAL_REGCLASS_INT8_BOOL if all => our_setval(3),
-                    pg_sys::F_PG_SEQUENCE_LAST_VALUE => position_view::ours(),
-                    _ if log_messages::is_writer((*call).funcid) => {
-                        log_messages::ours((*call).funcid)
-                    }
-                    _ => pg_sys::InvalidOid,
-                };
-                if ours != pg_sys::InvalidOid {
-                    (*call).funcid = ours;
-                }
-            }
+            NodeTag::T_FuncExpr => redirect_call(node.cast(), *context.cast::<bool>()),
             _ => {}
         }
         expression_tree_walker(node, redirect, context)
+    }
+}
+
+/// The same of one call. A plain frame.
+///
+/// # Safety
+/// It may be scribbled on.
+unsafe fn redirect_call(call: *mut pg_sys::FuncExpr, all: bool) {
+    // SAFETY: the caller's promise; our function has the same arguments and result as the server's.
+    unsafe {
+        if all {
+            redirect_lock(call);
+        }
+        let ours = match (*call).funcid.to_u32() {
+            pg_sys::F_PG_NOTIFY => notify::ours(),
+            pg_sys::F_SETVAL_REGCLASS_INT8 if all => our_setval(2),
+            pg_sys::F_SETVAL_REGCLASS_INT8_BOOL if all => our_setval(3),
+            pg_sys::F_PG_SEQUENCE_LAST_VALUE => position_view::ours(),
+            _ if log_messages::is_writer((*call).funcid) => log_messages::ours((*call).funcid),
+            _ => pg_sys::InvalidOid,
+        };
+        if ours != pg_sys::InvalidOid {
+            (*call).funcid = ours;
+        }
     }
 }
 

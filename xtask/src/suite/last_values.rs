@@ -15,6 +15,7 @@ use std::time::Duration;
 
 checks!("last_values":
     all_nodes_show_the_last_one,
+    also_in_a_call_and_a_table_function,
     only_to_who_may_see_it,
     setting_it_to_the_last_row_sets_nobody_back,
     setting_it_forward_beside_who_draws,
@@ -65,6 +66,19 @@ fn all_nodes_show_the_last_one(a: &Arena) -> Result<()> {
         a.run(1, "DROP SEQUENCE lv_shown")?;
     }
     Ok(())
+}
+
+fn also_in_a_call_and_a_table_function(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE SEQUENCE lv_called;
+         CREATE PROCEDURE lv_gives(INOUT value bigint) LANGUAGE sql AS 'SELECT value';
+         CREATE FUNCTION lv_defined() RETURNS TABLE (step bigint, last bigint) STABLE LANGUAGE sql AS
+           $$ SELECT increment_by, last_value FROM pg_sequences WHERE sequencename = 'lv_called' $$",
+    )?;
+    session(a, 1)?.run("CALL lv_gives(setval('lv_called', 100))")?;
+    a.expect("CALL lv_gives(pg_sequence_last_value('lv_called'))", "100")?;
+    a.expect("SELECT * FROM lv_defined()", "1,100")
 }
 
 fn only_to_who_may_see_it(a: &Arena) -> Result<()> {

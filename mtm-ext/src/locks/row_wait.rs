@@ -17,6 +17,7 @@ mod marked_rows;
 mod moved_rows;
 mod new_rows;
 mod optimistic;
+mod partitions;
 mod preclaim;
 mod queue_head;
 mod read_ahead;

@@ -28,6 +28,7 @@ checks!("value_waits":
     a_key_that_a_trigger_changes,
     values_leave_places_for_an_upserts_rows,
     values_of_copy,
+    values_of_a_copy_whose_trigger_catches_errors,
     values_of_a_copy_that_has_waited_for_its_table,
     slots_of_a_counter,
     checks_stay_when_an_insert_asks_no_more,
@@ -303,9 +304,14 @@ fn values_of_upserts_and_generated_columns(a: &Arena) -> Result<()> {
 fn values_of_one_partitions_index(a: &Arena) -> Result<()> {
     partitioned(a, "vw_own", "")?;
     a.run(1, "CREATE UNIQUE INDEX ON vw_own_high (v)")?;
+    let after_many =
+        "INSERT INTO vw_own SELECT 1, g FROM generate_series(1, 200) g UNION ALL SELECT 104, 2";
     are_duplicates(
         a,
-        &[("INSERT INTO vw_own VALUES (101, 1)", "INSERT INTO vw_own VALUES (102, 1)")],
+        &[
+            ("INSERT INTO vw_own VALUES (101, 1)", "INSERT INTO vw_own VALUES (102, 1)"),
+            ("INSERT INTO vw_own VALUES (103, 2)", after_many),
+        ],
     )
 }
 
@@ -416,6 +422,20 @@ fn values_of_copy(a: &Arena) -> Result<()> {
         ],
     )?;
     passes(a, &copy("vw_titles(title)", "1001 2000"), &copy("vw_titles(title)", "2001 3000"))
+}
+
+fn values_of_a_copy_whose_trigger_catches_errors(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE vw_caught(id int PRIMARY KEY);
+         CREATE FUNCTION vw_catches() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+           INSERT INTO vw_caught VALUES (-new.id); RETURN new; EXCEPTION WHEN unique_violation THEN RETURN new; END $$;
+         CREATE TRIGGER catches BEFORE INSERT ON vw_caught FOR EACH ROW WHEN (new.id = 1) EXECUTE FUNCTION vw_catches()",
+    )?;
+    are_duplicates(
+        a,
+        &[("INSERT INTO vw_caught VALUES (2)", "COPY vw_caught FROM PROGRAM 'seq 2'")],
+    )
 }
 
 fn values_of_a_copy_that_has_waited_for_its_table(a: &Arena) -> Result<()> {

@@ -2,6 +2,7 @@
 
 use super::entries::excludes_rows;
 use super::hashes::IndexHash;
+use super::partitions::{tables_of, with_relation};
 use super::{index_conditions, unique_values};
 use crate::locks::shared_rows;
 use crate::pg::compat;
@@ -69,12 +70,44 @@ pub(super) unsafe fn has_asked_index(state: *mut pg_sys::ModifyTableState) -> bo
         let relation = (*named(state)).ri_RelationDesc;
         oids(pg_sys::RelationGetIndexList(relation)).into_iter().any(|index| {
             let index = pg_sys::index_open(index, lock);
-            let meets =
-                excludes_rows(index) && !gets_own_values(state, Source::Insert, relation, index);
+            let meets = is_asked(state, Source::Insert, relation, index);
             pg_sys::index_close(index, lock);
             meets
         })
     }
+}
+
+/// The same of its partitions, which may have indexes of their own.
+///
+/// # Safety
+/// The statement runs.
+pub(super) unsafe fn partition_has_asked_index(state: *mut pg_sys::ModifyTableState) -> bool {
+    let mut meets = false;
+    // SAFETY: the caller's promise: its table is open, and so are the others while they are looked at.
+    unsafe {
+        for partition in tables_of((*named(state)).ri_RelationDesc) {
+            with_relation(partition, |table| {
+                for index in oids(pg_sys::RelationGetIndexList(table)) {
+                    with_relation(index, |index| {
+                        meets |= is_asked(state, Source::Insert, table, index)
+                    });
+                }
+            });
+        }
+    }
+    meets
+}
+
+/// # Safety
+/// As [`gets_own_values`].
+unsafe fn is_asked(
+    state: *mut pg_sys::ModifyTableState,
+    source: Source,
+    relation: pg_sys::Relation,
+    index: pg_sys::Relation,
+) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { excludes_rows(index) && !gets_own_values(state, source, relation, index) }
 }
 
 /// The indexes whose values are asked for, in the server's order: who waits for a value has those of earlier ones only.
@@ -91,10 +124,7 @@ pub(super) unsafe fn asked_indexes(
         let relation = (*info).ri_RelationDesc;
         let unique = |at: usize| {
             let index = *(*info).ri_IndexRelationDescs.add(at);
-            if index.is_null()
-                || !excludes_rows(index)
-                || gets_own_values(state, source, relation, index)
-            {
+            if index.is_null() || !is_asked(state, source, relation, index) {
                 return None;
             }
             let about = &**(*info).ri_IndexRelationInfo.add(at);

@@ -7,19 +7,15 @@
 use super::asked_indexes::places;
 use super::entries::{Entry, excludes_rows};
 use super::hashes::IndexHash;
+use super::partitions::{LOCK, tables_of, with_relation};
 use super::{Strength, callbacks, unique_values};
 use crate::locks::shared_rows;
 use crate::pg::callbacks::Policy;
 use crate::pg::parse::{elements, oids, tag};
-use crate::pg::{memory, next_hook, sys};
+use crate::pg::{memory, next_hook};
 use crate::transaction::statement_hooks;
 use core::cell::{Cell, RefCell};
-use core::ffi::c_int;
 use pgrx::pg_sys::{self, IndexUniqueCheck, NodeTag, Oid};
-
-/// A COPY looks at all partitions before it has a row, so not at those of a table that has more.
-const MOST_PARTITIONS: usize = 128;
-const LOCK: c_int = pg_sys::AccessShareLock as c_int;
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
 
@@ -90,41 +86,6 @@ unsafe extern "C-unwind" fn begin(copy: *const pg_sys::CopyStmt) -> bool {
         ASKING.set(Some(subtransaction()));
     }
     asks
-}
-
-/// Looks at a table or an index, unless it is gone or locked: the COPY may never come to it.
-///
-/// # Safety
-/// Within a transaction.
-unsafe fn with_relation(relid: Oid, body: impl FnOnce(pg_sys::Relation)) {
-    // SAFETY: the caller's promise; it is open while it is locked.
-    unsafe {
-        if relid == pg_sys::InvalidOid || !pg_sys::ConditionalLockRelationOid(relid, LOCK) {
-            return;
-        }
-        let relation = pg_sys::try_relation_open(relid, LOCK);
-        if !relation.is_null() {
-            body(relation);
-            pg_sys::relation_close(relation, LOCK);
-        }
-        pg_sys::UnlockRelationOid(relid, LOCK);
-    }
-}
-
-/// Where the rows for a table may be stored.
-///
-/// # Safety
-/// It is open.
-unsafe fn tables_of(named: pg_sys::Relation) -> Vec<Oid> {
-    // SAFETY: the caller's promise.
-    unsafe {
-        if (*(*named).rd_rel).relkind as u8 != pg_sys::RELKIND_PARTITIONED_TABLE {
-            return vec![(*named).rd_id];
-        }
-        let no_lock = pg_sys::NoLock as c_int;
-        let all = oids(sys::find_all_inheritors((*named).rd_id, no_lock, core::ptr::null_mut()));
-        if all.len() > 1 + MOST_PARTITIONS { Vec::new() } else { all }
-    }
 }
 
 /// Gives our function to the indexes of a table in which rows of this COPY may meet others, and returns them.
@@ -211,7 +172,14 @@ unsafe extern "C-unwind" fn lock(
     values: *const pg_sys::Datum,
     nulls: *const bool,
 ) {
-    if ASKING.get() != Some(subtransaction()) || !(callbacks().takes_values)() {
+    let (asking, now) = (ASKING.get(), subtransaction());
+    // SAFETY: reads the state of this process' transaction.
+    let is_open = |(of, part)| of == now.0 && unsafe { pg_sys::SubTransactionIsActive(part) };
+    if asking != Some(now) && asking.is_some_and(is_open) {
+        // The row of a trigger with an exception handler, for which its own statement has asked.
+        return;
+    }
+    if asking != Some(now) || !(callbacks().takes_values)() {
         return ASKING.set(None);
     }
     // SAFETY: an entry of this open index, with a value for each of its columns. No page is locked yet.

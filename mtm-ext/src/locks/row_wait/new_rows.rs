@@ -6,6 +6,7 @@
 
 use super::asked_indexes::{
     Source, Unique, asked_indexes, excluding, has_asked_index, is_computed, named, on_conflict,
+    partition_has_asked_index,
 };
 use super::entries::Entry;
 use super::hashes::Names;
@@ -19,7 +20,7 @@ use crate::pg::callbacks::{Got, Policy, TakenRow};
 use crate::transaction::statement_hooks;
 use pgrx::pg_sys::{self, OnConflictAction, WCOKind};
 
-/// After so many rows with nothing to ask for, no partition is expected to have an index of its own.
+/// After so many rows with nothing to ask for, it is worth a look whether any partition has an index of its own.
 const MOST_UNASKED: u32 = 128;
 /// Two rows with the same values could make way for each other for ever.
 const MOST_TRIES: usize = 4;
@@ -181,7 +182,10 @@ unsafe fn note(state: *mut pg_sys::ModifyTableState, got: Option<Got>) {
         Some(got) => got == Got::Enough,
         // SAFETY: as above.
         None => unsafe {
-            inserts && with_watched(plan, is_last) == Some(true) && !has_asked_index(state)
+            inserts
+                && with_watched(plan, is_last) == Some(true)
+                && !has_asked_index(state)
+                && !partition_has_asked_index(state)
         },
     };
     if enough {

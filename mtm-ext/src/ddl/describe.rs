@@ -4,7 +4,7 @@
 use super::local_objects::is_here_only;
 use super::temporary_dependencies;
 use crate::pg::catalog::{self, Object};
-use crate::pg::parse::{bytes, oids, qualified};
+use crate::pg::parse::{bytes, oids};
 use crate::pg::sys;
 use pgrx::pg_sys::{self, Oid};
 use std::ffi::c_int;
@@ -121,26 +121,10 @@ pub(super) fn identity_of_dropped(class: Oid, oid: Oid) -> Option<Identity> {
         return identity(Object { class, oid, column: 0 });
     }
     let address = pg_sys::ObjectAddress { classId: class, objectId: oid, objectSubId: 0 };
-    // SAFETY: catalog look-ups inside a transaction; the row is used before it is given back, and texts are
-    // copies.
+    // SAFETY: catalog look-ups inside a transaction, of a class that the server knows; the text is copied.
     let (kind, name) = unsafe {
         let kind = bytes(pg_sys::getObjectTypeDescription(&raw const address, true));
-        let cache = pg_sys::get_object_catcache_oid(class);
-        let column = pg_sys::get_object_attnum_name(class);
-        let row = match cache < 0 || column == 0 {
-            true => core::ptr::null_mut(),
-            false => pg_sys::SearchSysCache1(cache, oid.into()),
-        };
-        let mut name = Vec::new();
-        if !row.is_null() {
-            let text = value(cache, row, column);
-            name = text.map(|text| bytes(text.cast_mut_ptr())).unwrap_or_default();
-            pg_sys::ReleaseSysCache(row);
-            let schema =
-                pg_sys::get_namespace_name(pg_sys::get_object_namespace(&raw const address));
-            name = qualified(&[bytes(schema), name]);
-        }
-        (kind, name)
+        (kind, catalog::name_in(class, oid).unwrap_or_default())
     };
     (!is_private(&name)).then_some(Identity { kind, name })
 }

@@ -27,6 +27,7 @@ mod spans;
 mod taker;
 mod turns;
 mod unique_values;
+mod value_hashes;
 mod versions;
 
 pub use hashes::hash_name;

@@ -76,6 +76,33 @@ pub unsafe fn key_columns(rel: pg_sys::Relation) -> Option<Vec<i16>> {
     }
 }
 
+/// The name of an object in this catalog, behind that of its schema. `None` if it is gone, or the server keeps no names
+/// of its kind at hand.
+///
+/// # Safety
+/// Inside a transaction; the catalog is one of objects that have owners or names.
+pub unsafe fn name_in(class: Oid, oid: Oid) -> Option<Vec<u8>> {
+    // SAFETY: the caller's promise. The columns have a name and an OID, which are copied before the row is given back.
+    unsafe {
+        let cache = pg_sys::get_object_catcache_oid(class);
+        if cache < 0 {
+            return None;
+        }
+        let row = pg_sys::SearchSysCache1(cache, oid.into()).as_mut()?;
+        let mut get = |column: i16| {
+            let mut is_null = false;
+            (column != 0).then(|| pg_sys::SysCacheGetAttr(cache, row, column, &raw mut is_null))
+        };
+        let name =
+            get(pg_sys::get_object_attnum_name(class)).map(|one| parse::bytes(one.cast_mut_ptr()));
+        let schema = get(pg_sys::get_object_attnum_namespace(class));
+        pg_sys::ReleaseSysCache(row);
+        let schema =
+            schema.map(|one| parse::bytes(pg_sys::get_namespace_name((one.value() as u32).into())));
+        Some(parse::qualified(&[schema.unwrap_or_default(), name?]))
+    }
+}
+
 /// All roles.
 pub fn roles() -> Vec<Oid> {
     let mut all = Vec::new();

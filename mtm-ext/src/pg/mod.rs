@@ -14,6 +14,7 @@ pub mod catalog;
 pub mod compat;
 pub mod conn;
 pub mod connecting;
+pub mod containers;
 pub mod control_file;
 pub mod deadline;
 mod dns;

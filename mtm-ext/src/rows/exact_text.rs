@@ -5,7 +5,7 @@
 //! A `tsquery` and a `jsonpath` lose parentheses.
 
 use super::{composite, jsonpath_text, nested_types, tsquery_text, types};
-use crate::pg::ranges;
+use crate::pg::{containers, ranges};
 use core::ffi::CStr;
 use pgrx::pg_sys::{self, Datum, Oid, StringInfo};
 
@@ -179,23 +179,11 @@ unsafe fn array<'a>(of: Oid, value: Datum) -> &'a CStr {
 /// # Safety
 /// As [`text`], of a composite that is not toasted.
 unsafe fn row(out: StringInfo, of: Oid, value: *mut pg_sys::varlena) {
-    // SAFETY: the caller's promise. The descriptor is a copy, and there is room for its columns.
+    // SAFETY: the caller's promise.
     unsafe {
         composite::know(of);
-        let desc = pg_sys::lookup_rowtype_tupdesc_copy(of, -1);
-        let columns = types::attributes(desc);
-        let (mut values, mut nulls) =
-            (vec![Datum::from(0); columns.len()], vec![true; columns.len()]);
-        let t_len = pgrx::varlena::varsize_any(value) as u32;
-        let mut tuple = pg_sys::HeapTupleData { t_len, t_data: value.cast(), ..Default::default() };
-        pg_sys::heap_deform_tuple(&mut tuple, desc, values.as_mut_ptr(), nulls.as_mut_ptr());
-        let fields = columns.iter().enumerate().filter(|(_, column)| !column.attisdropped);
-        list(
-            out,
-            *b"()",
-            fields.map(|(at, column)| (!nulls[at]).then_some((column.atttypid, values[at]))),
-        );
-        pg_sys::FreeTupleDesc(desc);
+        let fields = containers::fields(of, value).into_iter();
+        list(out, *b"()", fields.map(|(field, value)| Some((field.atttypid, value?))));
     }
 }
 

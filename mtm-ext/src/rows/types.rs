@@ -289,20 +289,24 @@ pub(super) unsafe fn with_texts<const N: usize, R>(
 
 /// Types whose binary form is the OID of an object.
 pub(crate) fn names_an_object(typid: Oid) -> bool {
-    matches!(
-        typid,
-        pg_sys::REGPROCOID
-            | pg_sys::REGPROCEDUREOID
-            | pg_sys::REGOPEROID
-            | pg_sys::REGOPERATOROID
-            | pg_sys::REGCLASSOID
-            | pg_sys::REGCOLLATIONOID
-            | pg_sys::REGTYPEOID
-            | pg_sys::REGROLEOID
-            | pg_sys::REGNAMESPACEOID
-            | pg_sys::REGCONFIGOID
-            | pg_sys::REGDICTIONARYOID
-    )
+    catalog_named_by(typid).is_some()
+}
+
+/// The catalog of those objects.
+pub(crate) fn catalog_named_by(typid: Oid) -> Option<Oid> {
+    Some(match typid {
+        pg_sys::REGPROCOID | pg_sys::REGPROCEDUREOID => pg_sys::ProcedureRelationId,
+        pg_sys::REGOPEROID | pg_sys::REGOPERATOROID => pg_sys::OperatorRelationId,
+        pg_sys::REGCLASSOID => pg_sys::RelationRelationId,
+        pg_sys::REGCOLLATIONOID => pg_sys::CollationRelationId,
+        pg_sys::REGTYPEOID => pg_sys::TypeRelationId,
+        pg_sys::REGROLEOID => pg_sys::AuthIdRelationId,
+        pg_sys::REGNAMESPACEOID => pg_sys::NamespaceRelationId,
+        // pg_ts_config and pg_ts_dict.
+        pg_sys::REGCONFIGOID => Oid::from_u32(3602),
+        pg_sys::REGDICTIONARYOID => Oid::from_u32(3600),
+        _ => return None,
+    })
 }
 
 /// Types whose values are made of OIDs, which are each node's own, and shown with names.

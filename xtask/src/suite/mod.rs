@@ -70,6 +70,7 @@ pub(crate) mod load;
 mod local;
 mod local_waits;
 mod lock_extent;
+mod lock_names;
 mod lock_table;
 mod log_messages;
 mod lost_proxies;
@@ -281,6 +282,7 @@ const GROUPS: &[&[Check]] = &[
     conflicts::CHECKS,
     row_locks::CHECKS,
     row_waits::CHECKS,
+    lock_names::CHECKS,
     value_waits::CHECKS,
     needless_waits::CHECKS,
     local_waits::CHECKS,

@@ -1,45 +1,24 @@
 //! The hashes by which nodes know tables, rows and values of unique indexes.
 //!
-//! A value of a table's key has the name of the row, as for an UPDATE; others are named after their index. Of an exclusion
+//! A value of a table's key has the name of the row, as for an UPDATE; others are named after their index's columns. Of an exclusion
 //! constraint the columns that must be equal are hashed, and one that must not overlap gives the [`super::spans`].
 
 use super::spans::Ranges;
+use super::value_hashes::{Hashed, add_value};
 use crate::pg::catalog::key_index;
 use crate::pg::parse::elements;
-use crate::pg::shmem;
+use crate::pg::{compat, shmem};
 use core::cell::RefCell;
 use core::ffi::{CStr, c_int};
 use core::sync::atomic::Ordering;
 use mtm_node::lock_manager::{Row, Span};
-use pgrx::datum::numeric::Sign;
-use pgrx::pg_sys::{self, Oid};
-use pgrx::{AnyNumeric, FromDatum, IntoDatum};
+use pgrx::IntoDatum;
+use pgrx::pg_sys;
 use std::collections::BTreeMap;
-
-/// How a column's values are hashed.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Hashed {
-    /// By this function, under this collation.
-    Function(*mut pg_sys::FmgrInfo, Oid, Lost),
-    /// By their bytes, since their type has no function. Equal values with other bytes meet at the votes.
-    Bytes { length: i16, by_value: bool },
-}
-
-/// What the server's hash function does not tell apart, and gets as its seed. Otherwise keys such as
-/// `tenant << 32 | number` would wait for each other.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Lost {
-    Nothing,
-    /// 64 bits are folded into 32.
-    UpperHalf,
-    Sign,
-}
 
 /// The names of an entry of an index. Only a multirange has several.
 pub(super) type Names = smallvec::SmallVec<[Row; 1]>;
 
-/// Bytes that are all zero must not give the name that stands for a whole table.
-const SEED: u64 = 0xA076_1D64_78BD_642F;
 const EQUALITY: c_int = pg_sys::TYPECACHE_EQ_OPR as c_int;
 /// Of so many names a session remembers the hash.
 const MOST_HASHES: usize = 1024;
@@ -47,47 +26,6 @@ const MOST_HASHES: usize = 1024;
 thread_local! {
     /// To compute one is a large part of a small statement.
     static HASHES: RefCell<BTreeMap<Vec<u8>, u64>> = const { RefCell::new(BTreeMap::new()) };
-}
-
-/// Adds a value to the hash of those before it; `None` is null.
-///
-/// # Safety
-/// The value is one of this column.
-pub(super) unsafe fn add_value(before: u64, how: Hashed, value: Option<pg_sys::Datum>) -> u64 {
-    // SAFETY: the caller's promise; the function is that of an entry of the type cache.
-    let hash = value.map_or(0, |value| unsafe {
-        match how {
-            Hashed::Function(function, collation, lost) => {
-                let seed = match lost {
-                    Lost::Nothing => 0,
-                    Lost::UpperHalf => value.value() as u64 >> 32,
-                    Lost::Sign => AnyNumeric::from_datum(value, false)
-                        .is_some_and(|number| matches!(number.sign(), Sign::Negative))
-                        .into(),
-                };
-                pg_sys::FunctionCall2Coll(function, collation, value, seed.into()).value() as u64
-            }
-            // What lies beyond its length is not a part of it.
-            Hashed::Bytes { length, by_value: true } => {
-                SEED ^ (value.value() as u64 & u64::MAX >> (64 - 8 * length))
-            }
-            Hashed::Bytes { length: -1, .. } => {
-                let hash = pg_sys::hashvarlenaextended;
-                let hash = pgrx::direct_function_call(hash, &[Some(value), 0i64.into_datum()]);
-                hash.map_or(0, i64::cast_unsigned)
-            }
-            Hashed::Bytes { length, .. } => {
-                let bytes =
-                    core::slice::from_raw_parts(value.cast_mut_ptr::<u8>(), length as usize);
-                bytes.iter().fold(SEED, |hash, byte| mix(hash, (*byte).into()))
-            }
-        }
-    });
-    mix(before, hash)
-}
-
-const fn mix(before: u64, hash: u64) -> u64 {
-    (before.rotate_left(5) ^ hash).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
 /// The name of a table or an index, by a hash that is the same on all nodes.
@@ -126,35 +64,27 @@ pub fn hash_name(schema: &[u8], name: &[u8]) -> u64 {
     hash
 }
 
-/// How values of this type are hashed; `None` if they cannot be.
+/// What tells the values of an index from those of a table's others. That is its columns where these say all, so that
+/// locks stay what they are when it is renamed or replaced.
 ///
 /// # Safety
-/// The type exists.
-pub(super) unsafe fn hashed(of: Oid, collation: Oid) -> Option<Hashed> {
-    let flags =
-        (pg_sys::TYPECACHE_HASH_EXTENDED_PROC_FINFO | pg_sys::TYPECACHE_DOMAIN_BASE_INFO) as c_int;
-    // SAFETY: the caller's promise. Entries of the type cache live as long as the process.
+/// Both are open, and the index is one of the table's.
+pub(super) unsafe fn name_of_index(table: pg_sys::Relation, index: pg_sys::Relation) -> u64 {
+    // SAFETY: the caller's promise: an index has a number for each column, which is 0 or one of the table's.
     unsafe {
-        let known = pg_sys::lookup_type_cache(of, flags).as_mut()?;
-        let function = &raw mut known.hash_extended_proc_finfo;
-        let base =
-            if known.domainBaseType == pg_sys::InvalidOid { of } else { known.domainBaseType };
-        // An enum's hash is that of its values' OIDs, which are the same on all nodes (specs/adr/0301).
-        if (*function).fn_oid != pg_sys::InvalidOid {
-            let lost = match base {
-                pg_sys::INT8OID
-                | pg_sys::TIMEOID
-                | pg_sys::TIMESTAMPOID
-                | pg_sys::TIMESTAMPTZOID => Lost::UpperHalf,
-                pg_sys::NUMERICOID => Lost::Sign,
-                _ => Lost::Nothing,
-            };
-            return Some(Hashed::Function(function, collation, lost));
+        let form = &*(*index).rd_index;
+        let numbers = form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs()));
+        let (row, condition) = ((*index).rd_indextuple, pg_sys::Anum_pg_index_indpred as c_int);
+        if numbers.contains(&0) || !pg_sys::heap_attisnull(row, condition, core::ptr::null_mut()) {
+            return name_of(index);
         }
-        // Arrays, rows and ranges have the numbers of types in them, which differ between nodes.
-        let is_plain = pg_sys::get_typtype(base) as u8 == pg_sys::TYPTYPE_BASE
-            && pg_sys::get_element_type(base) == pg_sys::InvalidOid;
-        is_plain.then_some(Hashed::Bytes { length: known.typlen, by_value: known.typbyval })
+        let columns = compat::attributes((*table).rd_att);
+        let name =
+            |number: &i16| CStr::from_ptr(columns[*number as usize - 1].attname.data.as_ptr());
+        let names: Vec<u8> =
+            numbers.iter().flat_map(|one| name(one).to_bytes_with_nul()).copied().collect();
+        // No schema has that name.
+        hash_name(b"", &names)
     }
 }
 
@@ -186,7 +116,7 @@ impl IndexHash {
         about: &pg_sys::IndexInfo,
     ) -> Option<Self> {
         let excludes = !about.ii_ExclusionOps.is_null();
-        // SAFETY: the caller's promise: there is an expression for each 0, and a collation for each column. An exclusion
+        // SAFETY: the caller's promise: there is an expression for each 0. An exclusion
         // constraint has an operator for each, with its function.
         unsafe {
             let mut expressions = elements::<pg_sys::Node>(about.ii_Expressions).into_iter();
@@ -199,14 +129,14 @@ impl IndexHash {
                 let equals = || (*pg_sys::lookup_type_cache(of, EQUALITY)).eq_opr;
                 match excludes && *about.ii_ExclusionOps.add(at) != equals() {
                     true => Ranges::new(of, *about.ii_ExclusionProcs.add(at)).map(Column::Overlaps),
-                    false => hashed(of, *(*index).rd_indcollation.add(at)).map(Column::Equal),
+                    false => Some(Column::Equal(Hashed::in_index(index, at, of))),
                 }
             };
             let columns: Vec<_> = numbers.iter().enumerate().map(column).collect::<Option<_>>()?;
             let ranges = columns.iter().filter(|one| matches!(one, Column::Overlaps(_))).count();
             let is_key = !excludes && (*index).rd_id == key_index(relation);
             (ranges <= 1).then(|| Self {
-                name: if is_key { 0 } else { name_of(index) },
+                name: if is_key { 0 } else { name_of_index(relation, index) },
                 table: name_of(relation),
                 columns,
                 equal_nulls: about.ii_NullsNotDistinct,

@@ -1,6 +1,7 @@
 //! The names that rows have on all nodes.
 
-use super::hashes::{Hashed, add_value, hashed, name_of};
+use super::hashes::{name_of, name_of_index};
+use super::value_hashes::{Hashed, add_value};
 use crate::pg::catalog::key_index;
 use crate::pg::compat;
 use crate::pg::parse::oids;
@@ -13,7 +14,7 @@ use pgrx::pg_sys::{self, Oid};
 pub(super) struct Table {
     pub(super) relid: Oid,
     pub(super) name: u64,
-    /// Columns of its key, or all that can be hashed if it has none. Empty if its rows have no names.
+    /// Columns of its key, or [all](all_of) if it has none. Empty if its rows have no names.
     key: Vec<(i16, Hashed)>,
     /// Whether it has none: then each change gives a row another name.
     pub(super) is_keyless: bool,
@@ -32,7 +33,7 @@ impl Table {
             let is_keyless = index == pg_sys::InvalidOid;
             let (key, unique) = match is_keyless {
                 true => (all_of(relation), unique_of(relation)),
-                false => (columns_of(relation, index).unwrap_or_default(), None),
+                false => (columns_of(relation, index), None),
             };
             Self { relid, name, key, is_keyless, unique }
         }
@@ -77,8 +78,7 @@ pub(super) unsafe fn hidden(
     unsafe { (!*(*slot).tts_isnull.add(at)).then(|| *(*slot).tts_values.add(at)) }
 }
 
-/// The columns of a table whose types hash their values, or all that can be hashed if there is none: bytes may differ
-/// between nodes.
+/// The columns of a table whose hashes are the same on all nodes for certain, or all if there is none.
 ///
 /// # Safety
 /// The table is open.
@@ -86,12 +86,13 @@ unsafe fn all_of(relation: pg_sys::Relation) -> Vec<(i16, Hashed)> {
     // SAFETY: the caller's promise; the types of its columns exist.
     unsafe {
         let columns = compat::columns(relation).into_iter().filter(|column| !column.attisdropped);
-        let (by_function, by_bytes): (Vec<_>, Vec<_>) = columns
-            .filter_map(|column| {
-                Some((column.attnum, hashed(column.atttypid, column.attcollation)?))
-            })
-            .partition(|(_, how)| matches!(how, Hashed::Function(..)));
-        if by_function.is_empty() { by_bytes } else { by_function }
+        let (mut certain, mut others) = (Vec::new(), Vec::new());
+        for column in columns {
+            let how = Hashed::new(column.atttypid, column.attcollation);
+            let kind = if how.is_certain(column.atttypid) { &mut certain } else { &mut others };
+            kind.push((column.attnum, how));
+        }
+        if certain.is_empty() { others } else { certain }
     }
 }
 
@@ -112,34 +113,31 @@ unsafe fn unique_of(relation: pg_sys::Relation) -> Option<(u64, Vec<(i16, Hashed
                 && !form.indisexclusion
                 && pg_sys::RelationGetIndexExpressions(index).is_null()
                 && pg_sys::RelationGetIndexPredicate(index).is_null();
-            let name = is_plain.then(|| name_of(index));
+            let name = is_plain.then(|| name_of_index(relation, index));
             pg_sys::index_close(index, lock);
-            Some((name?, columns_of(relation, relid)?))
+            Some((name?, columns_of(relation, relid)))
         };
         let all = oids(pg_sys::RelationGetIndexList(relation)).into_iter();
         all.filter_map(named).min_by_key(|(name, _)| *name)
     }
 }
 
-/// The columns of an index; `None` if one of them cannot be hashed.
+/// The columns of an index.
 ///
 /// # Safety
 /// The table is open, and has this index, which has no expressions.
-unsafe fn columns_of(relation: pg_sys::Relation, index: Oid) -> Option<Vec<(i16, Hashed)>> {
+unsafe fn columns_of(relation: pg_sys::Relation, index: Oid) -> Vec<(i16, Hashed)> {
     let lock = pg_sys::AccessShareLock as c_int;
-    // SAFETY: the caller's promise; an index has as many collations as columns.
+    // SAFETY: the caller's promise; an index has a number for each column.
     unsafe {
         let index = pg_sys::index_open(index, lock);
         let form = &*(*index).rd_index;
         let columns = form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs()));
-        let collation = |at: usize| *(*index).rd_indcollation.add(at);
-        let columns: Vec<_> =
-            columns.iter().enumerate().map(|(at, number)| (*number, collation(at))).collect();
+        let column = |(at, number): (usize, &i16)| {
+            (*number, Hashed::in_index(index, at, pg_sys::get_atttype((*relation).rd_id, *number)))
+        };
+        let key = columns.iter().enumerate().map(column).collect();
         pg_sys::index_close(index, lock);
-        let key = columns.into_iter().map(|(number, collation)| {
-            let of = pg_sys::get_atttype((*relation).rd_id, number);
-            Some((number, hashed(of, collation)?))
-        });
-        key.collect()
+        key
     }
 }

@@ -156,7 +156,7 @@ unsafe fn is_dumped(entry: *const pg_sys::RangeTblEntry) -> bool {
     unsafe {
         (*entry).relkind as u8 == pg_sys::RELKIND_SEQUENCE
             && pg_dump::is_reading()
-            // The plan has the value, and a function would keep it.
+            // The plan may have the value, and a function would keep it.
             && rights::User::current().security_context() == 0
             && pg_dump::may_read((*entry).relid)
     }
@@ -170,7 +170,7 @@ unsafe fn redirect(functions: *mut pg_sys::List) {
         for function in parse::elements::<pg_sys::RangeTblFunction>(functions) {
             let call = (*function).funcexpr.cast::<pg_sys::FuncExpr>();
             if parse::tag(call) == NodeTag::T_FuncExpr && (*call).funcid == compat::SEQUENCE_DATA {
-                let ours = rights::mtm_function(c"sequence_data", &[pg_sys::REGCLASSOID]);
+                let ours = our_sequence_data();
                 if ours != pg_sys::InvalidOid {
                     (*call).funcid = ours;
                     (*call).funcretset = true;
@@ -178,6 +178,12 @@ unsafe fn redirect(functions: *mut pg_sys::List) {
             }
         }
     }
+}
+
+/// Our function, if the extension has it already.
+fn our_sequence_data() -> pg_sys::Oid {
+    // SAFETY: catalog look-ups; a query is being planned.
+    unsafe { rights::mtm_function(c"sequence_data", &[pg_sys::REGCLASSOID]) }
 }
 
 /// The query that takes the place of a relation.
@@ -188,9 +194,17 @@ unsafe fn shown(read: Checked) -> Option<*mut pg_sys::Query> {
         if relation.to_u32() == CATALOG {
             return defined(read);
         }
-        let Position { last, called } = pg_dump::position(relation)?;
-        let text = CString::new(format!("SELECT '{last}'::bigint, 0::bigint, {called}")).ok()?;
-        analyzed(&text)
+        // A session may only look like a dump, and keep its plan. The first version of the extension lacks the function.
+        let text = if our_sequence_data() == pg_sys::InvalidOid {
+            let Position { last, called } = pg_dump::position(relation)?;
+            format!("SELECT '{last}'::bigint, 0::bigint, {called}")
+        } else {
+            let number = relation.to_u32();
+            format!("SELECT last_value, 0::bigint, is_called FROM mtm.sequence_data('{number}')")
+        };
+        // The user need not see our schema.
+        let _superuser = Superuser::begin();
+        analyzed(&CString::new(text).ok()?)
     }
 }
 

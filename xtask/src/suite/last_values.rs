@@ -17,6 +17,7 @@ checks!("last_values":
     all_nodes_show_the_last_one,
     also_in_a_call_and_a_table_function,
     only_to_who_may_see_it,
+    no_plan_keeps_the_last_one,
     setting_it_to_the_last_row_sets_nobody_back,
     setting_it_forward_beside_who_draws,
     setting_an_unused_one_sets_nobody_back,
@@ -298,4 +299,20 @@ fn is_awaited(a: &Arena, node: usize, sequence: &str) -> Result<()> {
     until(&format!("somebody waits for {sequence} on node {node}"), Duration::from_secs(20), || {
         Ok((a.ask(node, &waits)? != "0").then_some(()))
     })
+}
+
+/// So set, a session is taken for that of `pg_dump`.
+fn no_plan_keeps_the_last_one(a: &Arena) -> Result<()> {
+    let reader = owner(a, "lv_planned")?;
+    reader.run(
+        "CREATE SEQUENCE s; SET synchronize_seqscans = off; PREPARE p AS SELECT last_value FROM s",
+    )?;
+    for _ in 0..3 {
+        let drawn = reader.one("SELECT nextval('s')")?;
+        reader.run("BEGIN READ ONLY")?;
+        let shown = reader.one("EXECUTE p")?;
+        reader.run("COMMIT")?;
+        ensure!(shown == drawn, "{shown} after {drawn}");
+    }
+    Ok(())
 }

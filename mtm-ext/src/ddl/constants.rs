@@ -5,7 +5,7 @@ use super::acl::{self, Row};
 use super::describe::{DEFAULTS, as_oid};
 use crate::pg::lockwait::Object;
 use crate::pg::parse::c_text;
-use crate::pg::{compat, ranges};
+use crate::pg::{compat, containers, ranges};
 use crate::rows;
 use pgrx::pg_sys::{self, Datum, Oid};
 
@@ -140,13 +140,8 @@ unsafe fn parts(of: Oid, value: Datum) -> Vec<(Oid, Datum)> {
                 ranges::of_multirange(range, whole).into_iter().map(|one| (range, one)).collect()
             }
             _ => {
-                let (element, mut part, mut all) =
-                    (pg_sys::get_element_type(of), Datum::null(), Vec::new());
-                let each = pg_sys::array_create_iterator(whole.cast(), 0, core::ptr::null_mut());
-                while pg_sys::array_iterate(each, &raw mut part, &raw mut is_null) {
-                    all.extend((!is_null).then_some((element, part)));
-                }
-                all
+                let element = pg_sys::get_element_type(of);
+                containers::elements(whole.cast()).flatten().map(|part| (element, part)).collect()
             }
         }
     }

@@ -68,12 +68,19 @@ pub unsafe fn key_columns(rel: pg_sys::Relation) -> Option<Vec<i16>> {
     unsafe {
         let index = Some(key_index(rel)).filter(|index| *index != pg_sys::InvalidOid)?;
         let index = pg_sys::index_open(index, lock);
-        let form = &*(*index).rd_index;
-        let columns =
-            form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs())).to_vec();
+        let columns = key_numbers((*index).rd_index).to_vec();
         pg_sys::index_close(index, lock);
         Some(columns)
     }
+}
+
+/// The numbers of the columns of an index's key; 0 stands for an expression.
+///
+/// # Safety
+/// A whole row of `pg_index`, which outlives them.
+pub unsafe fn key_numbers<'a>(index: *const pg_sys::FormData_pg_index) -> &'a [i16] {
+    // SAFETY: the caller's promise: it has a number for each column.
+    unsafe { (*index).indkey.values.as_slice(usize::from((*index).indnkeyatts.unsigned_abs())) }
 }
 
 /// The name of an object in this catalog, behind that of its schema. `None` if it is gone, or the server keeps no names

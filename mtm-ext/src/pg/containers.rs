@@ -7,19 +7,15 @@ use pgrx::pg_sys::{self, Datum, FormData_pg_attribute};
 ///
 /// # Safety
 /// It is not toasted, and outlives them.
-pub unsafe fn elements(array: *mut pg_sys::ArrayType) -> Vec<Option<Datum>> {
-    let (mut element, mut is_null) = (Datum::null(), false);
-    // SAFETY: the caller's promise; the elements are in the array, not in the iterator.
-    unsafe {
-        let each = pg_sys::array_create_iterator(array, 0, core::ptr::null_mut());
-        let next = || {
-            pg_sys::array_iterate(each, &raw mut element, &raw mut is_null)
-                .then(|| (!is_null).then_some(element))
-        };
-        let all = core::iter::from_fn(next).collect();
-        pg_sys::array_free_iterator(each);
-        all
-    }
+pub unsafe fn elements(array: *mut pg_sys::ArrayType) -> impl Iterator<Item = Option<Datum>> {
+    // SAFETY: the caller's promise.
+    let each = unsafe { pg_sys::array_create_iterator(array, 0, core::ptr::null_mut()) };
+    core::iter::from_fn(move || {
+        let (mut element, mut is_null) = (Datum::null(), false);
+        // SAFETY: likewise; the elements are in the array.
+        unsafe { pg_sys::array_iterate(each, &raw mut element, &raw mut is_null) }
+            .then(|| (!is_null).then_some(element))
+    })
 }
 
 /// The fields of a row that are not dropped, each with its value unless that is null.

@@ -13,6 +13,7 @@ checks!("lock_names":
     a_key_as_its_operator_class_takes_it,
     rows_without_a_key_that_differ_in_any_column,
     an_index_that_is_renamed_keeps_its_values,
+    two_indexes_on_one_column,
 );
 
 /// A transaction of node 1 inserts, and another one locks, the row with the first value. For node 2 that row is taken
@@ -87,7 +88,7 @@ fn keys_with_values_within_them(a: &Arena) -> Result<()> {
         ),
         ("numeric[]", ["{1,NULL}", "{1.00,NULL}", "{-1,NULL}"]),
         ("bigint[]", ["{1}", "{1}", "{4294967296}"]),
-        ("text[]", ["{a,b}", "[1:2]={a,b}", "[0:1]={a,b}"]),
+        ("bigint[]", ["{1,2}", "[1:2]={1,2}", "[0:1]={1,2}"]),
         ("text[]", ["{}", "{}", "{NULL}"]),
         ("varbit[]", ["{1}", "{1}", "{10}"]),
         ("int8range", ["[1,)", "(0,)", "[4294967296,)"]),
@@ -154,4 +155,19 @@ fn an_index_that_is_renamed_keeps_its_values(a: &Arena) -> Result<()> {
     let inserted = while_waits(a, 2, &two, insert, || Ok(one.run("COMMIT").map(drop)?))??;
     ensure!(inserted.is_empty(), "{inserted:?}");
     Ok(two.run("COMMIT").map(drop)?)
+}
+
+/// `REINDEX CONCURRENTLY` changes their order on one node.
+fn two_indexes_on_one_column(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE EXTENSION IF NOT EXISTS citext;
+         CREATE TABLE ln_twice(u citext CONSTRAINT ln_first UNIQUE); CREATE UNIQUE INDEX ON ln_twice (u text_pattern_ops);
+         INSERT INTO ln_twice VALUES ('A')",
+    )?;
+    a.run(1, "REINDEX INDEX CONCURRENTLY ln_first")?;
+    let holder = a.on(1)?;
+    holder.run("BEGIN; SELECT FROM ln_twice FOR UPDATE")?;
+    fails(&a.on(2)?, "SELECT FROM ln_twice FOR UPDATE NOWAIT", "55P03")?;
+    Ok(holder.run("COMMIT").map(drop)?)
 }

@@ -5,8 +5,8 @@ use super::hashes::IndexHash;
 use super::partitions::{tables_of, with_relation};
 use super::{index_conditions, unique_values};
 use crate::locks::shared_rows;
-use crate::pg::compat;
 use crate::pg::parse::oids;
+use crate::pg::{catalog, compat};
 use core::ffi::c_int;
 use pgrx::pg_sys::{self, OnConflictAction};
 
@@ -183,9 +183,7 @@ pub(super) unsafe fn places(
             };
             (number > 0 && column.attgenerated == 0).then_some(number)
         };
-        let form = &*(*index).rd_index;
-        let columns = form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs()));
-        columns.iter().filter_map(place).collect()
+        catalog::key_numbers((*index).rd_index).iter().filter_map(place).collect()
     }
 }
 

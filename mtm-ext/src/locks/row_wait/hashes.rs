@@ -5,7 +5,7 @@
 
 use super::spans::Ranges;
 use super::value_hashes::{Hashed, add_value};
-use crate::pg::catalog::key_index;
+use crate::pg::catalog::{key_index, key_numbers};
 use crate::pg::parse::elements;
 use crate::pg::{compat, shmem};
 use core::cell::RefCell;
@@ -70,21 +70,26 @@ pub fn hash_name(schema: &[u8], name: &[u8]) -> u64 {
 /// # Safety
 /// Both are open, and the index is one of the table's.
 pub(super) unsafe fn name_of_index(table: pg_sys::Relation, index: pg_sys::Relation) -> u64 {
-    // SAFETY: the caller's promise: an index has a number for each column, which is 0 or one of the table's.
+    // SAFETY: the caller's promise: each column has a type and a collation, and a number that is 0 or one of the table's.
     unsafe {
-        let form = &*(*index).rd_index;
-        let numbers = form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs()));
         let (row, condition) = ((*index).rd_indextuple, pg_sys::Anum_pg_index_indpred as c_int);
-        if numbers.contains(&0) || !pg_sys::heap_attisnull(row, condition, core::ptr::null_mut()) {
-            return name_of(index);
-        }
+        let is_plain = !(*(*index).rd_index).indisexclusion
+            && pg_sys::heap_attisnull(row, condition, core::ptr::null_mut());
         let columns = compat::attributes((*table).rd_att);
-        let name =
-            |number: &i16| CStr::from_ptr(columns[*number as usize - 1].attname.data.as_ptr());
-        let names: Vec<u8> =
-            numbers.iter().flat_map(|one| name(one).to_bytes_with_nul()).copied().collect();
-        // No schema has that name.
-        hash_name(b"", &names)
+        let describe = |mut all: Vec<u8>, (at, number): (usize, &i16)| {
+            let column = &columns[usize::try_from(number - 1).ok()?];
+            // Of other types only this node has the number.
+            let taken_for =
+                (*(*index).rd_opcintype.add(at)).to_u32().min(pg_sys::FirstGenbkiObjectId);
+            all.extend(CStr::from_ptr(column.attname.data.as_ptr()).to_bytes_with_nul());
+            all.extend(taken_for.to_be_bytes());
+            (is_plain && *(*index).rd_indcollation.add(at) == column.attcollation).then_some(all)
+        };
+        match key_numbers((*index).rd_index).iter().enumerate().try_fold(Vec::new(), describe) {
+            // No schema has that name.
+            Some(columns) => hash_name(b"", &columns),
+            None => name_of(index),
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::hashes::{name_of, name_of_index};
 use super::value_hashes::{Hashed, add_value};
-use crate::pg::catalog::key_index;
+use crate::pg::catalog::{key_index, key_numbers};
 use crate::pg::compat;
 use crate::pg::parse::oids;
 use core::ffi::c_int;
@@ -131,8 +131,7 @@ unsafe fn columns_of(relation: pg_sys::Relation, index: Oid) -> Vec<(i16, Hashed
     // SAFETY: the caller's promise; an index has a number for each column.
     unsafe {
         let index = pg_sys::index_open(index, lock);
-        let form = &*(*index).rd_index;
-        let columns = form.indkey.values.as_slice(usize::from(form.indnkeyatts.unsigned_abs()));
+        let columns = key_numbers((*index).rd_index);
         let column = |(at, number): (usize, &i16)| {
             (*number, Hashed::in_index(index, at, pg_sys::get_atttype((*relation).rd_id, *number)))
         };

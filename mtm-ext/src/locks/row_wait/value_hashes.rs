@@ -52,6 +52,9 @@ pub(super) enum Container {
 /// Bytes that are all zero must not give the name that stands for a whole table.
 const SEED: u64 = 0xA076_1D64_78BD_642F;
 
+/// Of more bytes only their number is hashed: they would have to be fetched.
+const LONG: usize = 32 * 1024;
+
 /// Types without a hash function whose values have the same bytes on all nodes. Others may be read anew from a text.
 const ARRIVE_UNCHANGED: [Oid; 6] = [
     pg_sys::JSONOID,
@@ -80,7 +83,13 @@ impl Hashed {
                     Container::Multirange(pg_sys::get_multirange_range(of))
                 }
                 _ if known.typsubscript.to_u32() == pg_sys::F_ARRAY_SUBSCRIPT_HANDLER => {
-                    Container::Array(collation)
+                    // The server's function is faster, and good enough if that of the elements is.
+                    match Self::new(known.typelem, collation) {
+                        Self::Function(.., Lost::Nothing) => {
+                            return Self::of_scalar(known, collation);
+                        }
+                        _ => Container::Array(collation),
+                    }
                 }
                 _ if of == pg_sys::JSONBOID => Container::Jsonb,
                 _ => return Self::of_scalar(known, collation),
@@ -108,9 +117,11 @@ impl Hashed {
 
     fn of_scalar(known: &mut pg_sys::TypeCacheEntry, collation: Oid) -> Self {
         let lost = match known.type_id {
-            pg_sys::INT8OID | pg_sys::TIMEOID | pg_sys::TIMESTAMPOID | pg_sys::TIMESTAMPTZOID => {
-                Lost::UpperHalf
-            }
+            pg_sys::INT8OID
+            | pg_sys::PG_LSNOID
+            | pg_sys::TIMEOID
+            | pg_sys::TIMESTAMPOID
+            | pg_sys::TIMESTAMPTZOID => Lost::UpperHalf,
             pg_sys::NUMERICOID => Lost::Sign,
             pg_sys::ACLITEMOID => return Self::Not,
             other => match catalog_named_by(other) {
@@ -164,6 +175,10 @@ pub(super) unsafe fn add_value(before: u64, how: Hashed, value: Option<Datum>) -
                 SEED ^ (value.value() as u64 & u64::MAX >> (64 - 8 * length))
             }
             Hashed::Bytes { length: -1, .. } => {
+                let size = pg_sys::toast_raw_datum_size(value);
+                if size > LONG {
+                    return size as u64;
+                }
                 let hash = pg_sys::hashvarlenaextended;
                 let hash = pgrx::direct_function_call(hash, &[Some(value), 0i64.into_datum()]);
                 hash.map_or(0, i64::cast_unsigned)
@@ -225,7 +240,7 @@ unsafe fn of_array(array: *mut pg_sys::ArrayType, collation: Oid) -> u64 {
         let shape = 2 * (*array).ndim as usize * size_of::<c_int>();
         let shape = of_bytes(core::slice::from_raw_parts(array.add(1).cast(), shape));
         let how = Hashed::new((*array).elemtype, collation);
-        containers::elements(array).into_iter().fold(shape, |hash, one| add_value(hash, how, one))
+        containers::elements(array).fold(shape, |hash, one| add_value(hash, how, one))
     }
 }
 

@@ -63,7 +63,13 @@ fn may_read(also_locked: bool) -> bool {
 fn without_values(text: &str) -> String {
     // Of one that was cut the last parenthesis may be a value's. A character has up to four bytes.
     let is_whole = text.len() + 4 <= MAX_TEXT;
-    match (text.find("=("), text.rfind(')')) {
+    // The name of an application follows those of a conflict, and may have one.
+    let ends = [") of table \"", ") in index \""].map(|end| text.rfind(end));
+    let last = match text.starts_with("Both want ") {
+        true => ends.into_iter().flatten().max(),
+        false => text.rfind(')'),
+    };
+    match (text.find("=("), last) {
         (Some(from), Some(to)) if from < to && is_whole => {
             format!("{}{}", &text[..from], &text[to + 1..])
         }

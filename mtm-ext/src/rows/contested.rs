@@ -17,6 +17,9 @@ pub const LOST: &str = "could not serialize access due to a concurrent transacti
 /// A key is cut here, so that the rest of the text has room in a refusal.
 const MAX_KEY: usize = 200;
 
+/// With more names of columns there may be no room for values.
+const MOST_COLUMNS: usize = 4;
+
 /// While this exists, others know which row this process may be waiting for.
 pub(super) struct Wanted(Option<&'static [AtomicU64; 3]>);
 
@@ -163,11 +166,13 @@ fn describe(contested: Contested) -> Option<String> {
         Contested::Entry(table, row, index) => (table.into(), Some(row), Some(index.into())),
     };
     let name = Some(sqlrun::relation_name(table)).filter(|name| !name.is_empty())?;
-    let other =
-        index.and_then(Index::look_up).filter(|index| index.table == table && !index.is_primary);
-    let what = match (row, other) {
+    let index = index.and_then(Index::look_up).filter(|index| index.table == table);
+    let what = match (row, index) {
         (None, _) => None,
         (Some(row), None) => key(table, row).map(|key| format!("the row {key} of ")),
+        (Some(row), Some(Index { is_primary: true, columns, .. })) => {
+            values(table, row, |_| columns).map(|key| format!("the row {key} of "))
+        }
         (Some(row), Some(Index { name, columns, .. })) => {
             let values = values(table, row, |_| columns).unwrap_or_else(|| "a value".to_owned());
             Some(format!("{values} in index \"{name}\" of "))
@@ -194,7 +199,7 @@ impl Index {
             let cache = pg_sys::SysCacheIdentifier::INDEXRELID as i32;
             let row = pg_sys::SearchSysCache1(cache, index.into());
             let form = &*pg_sys::GETSTRUCT(row.as_mut()?).cast::<pg_sys::FormData_pg_index>();
-            let columns = form.indkey.values.as_slice(form.indnkeyatts as usize).to_vec();
+            let columns = catalog::key_numbers(form).to_vec();
             let index = Self { name, table: form.indrelid, is_primary: form.indisprimary, columns };
             pg_sys::ReleaseSysCache(row);
             Some(index)
@@ -202,7 +207,7 @@ impl Index {
     }
 }
 
-/// The numbers of the columns by which errors name a table's rows: those of its key, or else all of the server's own types,
+/// The numbers of the columns by which errors name a table's rows: those of its key, or else the first of the server's own types,
 /// which can always be written.
 ///
 /// # Safety
@@ -215,7 +220,7 @@ pub unsafe fn naming_columns(rel: pg_sys::Relation) -> Vec<i16> {
         let is_shown = |one: &&pg_sys::FormData_pg_attribute| {
             !one.attisdropped && one.attgenerated == 0 && types::is_built_in(one.atttypid)
         };
-        all.iter().filter(is_shown).map(|one| one.attnum).collect()
+        all.iter().filter(is_shown).take(MOST_COLUMNS).map(|one| one.attnum).collect()
     })
 }
 

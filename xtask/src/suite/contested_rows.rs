@@ -7,6 +7,7 @@ use anyhow::{Result, bail, ensure};
 
 checks!("contested_rows":
     a_unique_value_is_named_with_its_index,
+    a_primary_key_by_which_rows_are_not_found,
     a_parent_is_named_whoever_loses,
     a_row_without_a_key_is_named_by_its_values,
     values_are_for_who_may_read_them,
@@ -21,7 +22,7 @@ fn meet(a: &Arena, before: &str, sql: [&str; 2], wanted: &[&str]) -> Result<()> 
     for _ in 0..ROUNDS {
         a.run(1, before)?;
         for (session, sql) in sessions.iter().zip(sql) {
-            session.run(&format!("BEGIN; {sql}"))?;
+            session.run(&format!("SET application_name = 'shop (eu)'; BEGIN; {sql}"))?;
         }
         let error = match Arena::both(|| sessions[0].run("COMMIT"), || sessions[1].run("COMMIT")) {
             (Err(error), Ok(_)) | (Ok(_), Err(error)) => error,
@@ -101,4 +102,18 @@ fn values_are_for_who_may_read_them(a: &Arena) -> Result<()> {
     };
     let wanted = "(during) in index \"cr_secret_during_excl\" of table \"cr_secret\"";
     meet(a, "DELETE FROM cr_secret", [&insert(1), &insert(2)], &[wanted])
+}
+
+fn a_primary_key_by_which_rows_are_not_found(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE cr_other(id int PRIMARY KEY, u int NOT NULL CONSTRAINT cr_u UNIQUE);
+         ALTER TABLE cr_other REPLICA IDENTITY USING INDEX cr_u",
+    )?;
+    meet(
+        a,
+        "DELETE FROM cr_other",
+        ["INSERT INTO cr_other VALUES (1, 10)", "INSERT INTO cr_other VALUES (1, 20)"],
+        &["the row (id)=(1) of table \"cr_other\""],
+    )
 }

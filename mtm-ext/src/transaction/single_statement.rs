@@ -37,6 +37,8 @@ thread_local! {
     static STATE: Cell<State> = const { Cell::new(State::Empty) };
     /// The transaction has prepared a built-in function that writes.
     static CALLS_WRITER: Cell<bool> = const { Cell::new(false) };
+    /// The session had a cursor when the statement that is kept began.
+    static HAD_CURSORS: Cell<bool> = const { Cell::new(false) };
     /// Where the next one is kept; null until one is.
     static MEMORY: Cell<pg_sys::MemoryContext> = const { Cell::new(ptr::null_mut()) };
 }
@@ -61,6 +63,7 @@ pub(super) unsafe fn runs(plan: *const pg_sys::PlannedStmt) {
             State::Empty if !is_clients() => {}
             State::Empty if may_be_repeated(plan) => {
                 STATE.set(State::Kept(copy(&*pg_sys::ActivePortal)));
+                HAD_CURSORS.set(has_cursors());
                 held_answer::hold();
             }
             State::Empty => STATE.set(State::Once),
@@ -75,8 +78,8 @@ pub(super) unsafe fn runs(plan: *const pg_sys::PlannedStmt) {
 /// A tree of the parser.
 unsafe fn lasts(statement: *const pg_sys::Node) -> bool {
     use NodeTag::{
-        T_CopyStmt, T_DeallocateStmt, T_DeclareCursorStmt, T_FetchStmt, T_PrepareStmt,
-        T_TransactionStmt,
+        T_ClosePortalStmt, T_CopyStmt, T_DeallocateStmt, T_DeclareCursorStmt, T_FetchStmt,
+        T_PrepareStmt, T_TransactionStmt,
     };
     // SAFETY: the caller's promise.
     let tag = unsafe { (*statement).type_ };
@@ -86,6 +89,7 @@ unsafe fn lasts(statement: *const pg_sys::Node) -> bool {
             | T_CopyStmt
             | T_DeclareCursorStmt
             | T_FetchStmt
+            | T_ClosePortalStmt
             | T_PrepareStmt
             | T_DeallocateStmt
     )
@@ -209,9 +213,26 @@ pub(crate) fn calls(function: Oid) {
         }
         _ => may_act_outside(function),
     };
-    if lasts {
+    if lasts || may_move_cursor(function) {
         not_again();
     }
+}
+
+/// One WITH HOLD stays where a function has left it, and no hook tells of that.
+fn may_move_cursor(function: Oid) -> bool {
+    // The handler of DO comes with initdb.
+    let number = function.to_u32();
+    (number >= pg_sys::FirstUnpinnedObjectId || number == pg_sys::F_CURSOR_TO_XML)
+        && match STATE.get() {
+            State::Kept(_) => HAD_CURSORS.get(),
+            _ => has_cursors(),
+        }
+}
+
+/// Before a client's statement has run, these have outlived their transactions.
+fn has_cursors() -> bool {
+    // SAFETY: a look at this process' portals.
+    unsafe { !pg_sys::ThereAreNoReadyPortals() }
 }
 
 /// It is a built-in one that writes.

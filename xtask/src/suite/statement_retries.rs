@@ -146,11 +146,13 @@ fn what_must_not_be_done_twice(a: &Arena) -> Result<()> {
     a.run(
         1,
         "CREATE SEQUENCE str_once_seq; CREATE TABLE str_once_c (id int);
+         CREATE FUNCTION str_fetches(k refcursor, OUT i int) LANGUAGE plpgsql AS 'BEGIN FETCH k INTO i; END';
          CREATE FUNCTION str_in_c() RETURNS trigger LANGUAGE c AS '$libdir/autoinc', 'autoinc';
          CREATE TRIGGER in_c BEFORE INSERT ON str_once_c FOR EACH ROW EXECUTE FUNCTION str_in_c(id, str_once_seq)",
     )?;
     let update = "UPDATE str_once SET n = n + 1 WHERE id = 1";
     let log = "INSERT INTO str_once_log VALUES (1)";
+    let cursor = "DECLARE held CURSOR WITH HOLD FOR SELECT generate_series(1, 1000)";
     for (before, sql) in [
         ("SET multimaster.statement_retries = 0", update.to_owned()),
         ("", format!("{log}; {update}")),
@@ -160,6 +162,8 @@ fn what_must_not_be_done_twice(a: &Arena) -> Result<()> {
         ("", format!("{update} RETURNING repeat('x', 100000)")),
         ("", format!("{update} AND pg_try_advisory_lock_shared(315)")),
         ("SELECT nextval('str_once_seq')", format!("{update} AND lastval() > 0")),
+        (cursor, format!("DO 'DECLARE k refcursor = ''held''; BEGIN MOVE k; {update}; END'")),
+        (cursor, format!("{update} AND str_fetches('held') > 0")),
         ("", format!("DO 'BEGIN COPY str_once TO ''/dev/null''; {update}; END'")),
         ("", format!("WITH logged AS (INSERT INTO str_once_c VALUES (1)) {update}")),
         (

@@ -80,5 +80,5 @@ pub use row_repair::repair_rows;
 pub use store::store;
 pub(crate) use target::may_call;
 pub use types::schema_name;
-pub(crate) use types::{are_identical, catalog_named_by, has_own_numbers};
+pub(crate) use types::{are_identical, are_stored_alike, catalog_named_by, has_own_numbers};
 pub use write_hooks::init;

@@ -225,6 +225,27 @@ pub(crate) unsafe fn are_identical(
     }
 }
 
+/// The same without a look into values that are compressed or out of line.
+///
+/// # Safety
+/// As [`are_identical`].
+pub(crate) unsafe fn are_stored_alike(
+    column: &pg_sys::FormData_pg_attribute,
+    values: [pg_sys::Datum; 2],
+) -> bool {
+    // SAFETY: the caller's promise: one of variable length says how many bytes it has.
+    unsafe {
+        if column.attlen != -1 || !values.iter().any(|value| is_toasted(value.cast_mut_ptr())) {
+            return are_identical(column, values);
+        }
+        let [one, other] = values.map(|value| {
+            let length = pgrx::varsize_any(value.cast_mut_ptr());
+            core::slice::from_raw_parts(value.cast_mut_ptr::<u8>(), length)
+        });
+        one == other
+    }
+}
+
 /// A value as users see it, in the current memory context.
 ///
 /// # Safety

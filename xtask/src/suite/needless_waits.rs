@@ -25,6 +25,7 @@ checks!("needless_waits":
     who_sets_a_key_back_lets_its_holders_commit,
     keys_that_the_server_hashes_alike,
     a_compressed_value_that_stays_is_no_new_key,
+    one_that_is_given_again_is_a_new_key,
     a_key_that_is_set_to_what_it_is_stays,
     a_key_that_is_set_back_is_a_new_one,
     values_are_taken_in_the_order_of_indexes,
@@ -369,4 +370,17 @@ fn an_upsert_that_waits_has_no_later_value(a: &Arena) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// The server does not look into the old value, and locks the row as for a new one.
+fn one_that_is_given_again_is_a_new_key(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE nw_given(id int PRIMARY KEY, url text UNIQUE); CREATE TABLE nw_giver(id int REFERENCES nw_given);
+         INSERT INTO nw_given VALUES (1, repeat('x', 5000))",
+    )?;
+    let (saves, refers) =
+        ("UPDATE nw_given SET url = repeat('x', 5000)", "INSERT INTO nw_giver VALUES (1)");
+    follows(a, saves, refers)?;
+    follows(a, refers, saves)
 }

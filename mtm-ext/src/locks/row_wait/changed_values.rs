@@ -98,12 +98,36 @@ pub(super) unsafe fn are_same(
     rows: [*mut pg_sys::TupleTableSlot; 2],
 ) -> bool {
     // SAFETY: the caller's promise.
+    unsafe { agree(columns, rows, crate::rows::are_identical) }
+}
+
+/// The same as the server has it when it chooses the lock of an update: by the bytes as they are stored. So a compressed
+/// value is a new one if it is given again.
+///
+/// # Safety
+/// As [`are_same`].
+unsafe fn are_stored_alike(
+    columns: *const pg_sys::Bitmapset,
+    rows: [*mut pg_sys::TupleTableSlot; 2],
+) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { agree(columns, rows, crate::rows::are_stored_alike) }
+}
+
+/// # Safety
+/// As [`are_same`].
+unsafe fn agree(
+    columns: *const pg_sys::Bitmapset,
+    rows: [*mut pg_sys::TupleTableSlot; 2],
+    are_alike: unsafe fn(&pg_sys::FormData_pg_attribute, [pg_sys::Datum; 2]) -> bool,
+) -> bool {
+    // SAFETY: the caller's promise.
     unsafe {
         rows.into_iter().for_each(|row| pg_sys::slot_getallattrs(row));
         let stays = |column: &pg_sys::FormData_pg_attribute| {
             !pg_sys::bms_is_member(member(column.attnum), columns)
                 || match rows.map(|row| hidden(row, column.attnum.into())) {
-                    [Some(old), Some(new)] => crate::rows::are_identical(column, [old, new]),
+                    [Some(old), Some(new)] => are_alike(column, [old, new]),
                     [old, new] => old.is_none() && new.is_none(),
                 }
         };
@@ -172,7 +196,8 @@ pub(super) unsafe fn lock(
     unsafe {
         let (old, relation) = (replaced_row(state, info), (*info).ri_RelationDesc);
         let (plan, place) = ((*state).ps.lefttree, pg_sys::Datum::from(&raw mut (*old).tts_tid));
-        let keeps_keys = are_same(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new]);
+        let keeps_keys =
+            are_stored_alike(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new]);
         let lock_as = |strength| lock_to_change(plan, relation, place, || strength, Policy::Wait);
         let had = merges_by_values(state, info).then(callbacks().rows_locked);
         // What foreign keys refer to may have been changed by a trigger, or be another one's that the statement sets back.
@@ -405,7 +430,9 @@ impl Change {
     /// It has just been made.
     pub(super) unsafe fn keeps_keys(self) -> bool {
         // SAFETY: the caller's promise: both slots have all columns of the open table.
-        unsafe { !has_before_triggers(self.info) && are_same(self.keys, [self.old, self.new]) }
+        unsafe {
+            !has_before_triggers(self.info) && are_stored_alike(self.keys, [self.old, self.new])
+        }
     }
 
     /// Empties the slots, so that they keep no page.

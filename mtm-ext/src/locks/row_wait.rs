@@ -433,7 +433,9 @@ unsafe fn lock_changed(
             let had = offer(plan, info.ri_RelationDesc, place, Strength::NoKeyUpdate);
             let operation = taker::operation(info, !updates);
             let claim = turns::Claim { how: (strength(), Purpose::Change), operation, had };
-            lock_at(plan, info.ri_RelationDesc, place, |reader, row| claim.lock(reader, row));
+            if !change.is_some_and(|change| change.asks_late()) {
+                lock_at(plan, info.ri_RelationDesc, place, |reader, row| claim.lock(reader, row));
+            }
         }
         // Each row of a statement that counts none would have to be looked at afterwards.
         if !(*state).canSetTag && !may_be_replaced(plan, info.ri_RelationDesc, place) {

@@ -27,6 +27,7 @@ checks!("needless_waits":
     a_compressed_value_that_stays_is_no_new_key,
     one_that_is_given_again_is_a_new_key,
     a_key_that_is_set_to_what_it_is_stays,
+    a_generated_key_stays_while_its_source_changes,
     a_key_that_is_set_back_is_a_new_one,
     values_are_taken_in_the_order_of_indexes,
     an_upsert_that_waits_has_no_later_value,
@@ -383,4 +384,19 @@ fn one_that_is_given_again_is_a_new_key(a: &Arena) -> Result<()> {
         ("UPDATE nw_given SET url = repeat('x', 5000)", "INSERT INTO nw_giver VALUES (1)");
     follows(a, saves, refers)?;
     follows(a, refers, saves)
+}
+
+fn a_generated_key_stays_while_its_source_changes(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        r#"CREATE TABLE nw_doc(id int PRIMARY KEY, doc jsonb, name text GENERATED ALWAYS AS (doc ->> 'name') STORED UNIQUE);
+           CREATE TABLE nw_note(id int REFERENCES nw_doc); INSERT INTO nw_doc VALUES (1, '{"name": "x"}')"#,
+    )?;
+    let adds = |key| format!("UPDATE nw_doc SET doc = doc || jsonb_build_object('{key}', 1)");
+    let refers = "INSERT INTO nw_note VALUES (1)";
+    passes(a, refers, &adds("a"))?;
+    passes(a, &adds("b"), refers)?;
+    follows(a, &adds("c"), &adds("d"))?;
+    follows(a, refers, &adds("name"))?;
+    a.expect("SELECT name, (SELECT count(*) FROM jsonb_object_keys(doc)) FROM nw_doc", "1,5")
 }

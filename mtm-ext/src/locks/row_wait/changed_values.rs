@@ -11,7 +11,7 @@ use super::{
 };
 use crate::locks::shared_rows;
 use crate::pg::parse::elements;
-use crate::pg::xact;
+use crate::pg::{catalog, xact};
 use core::ffi::c_int;
 use pgrx::pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY as KEY;
 use pgrx::pg_sys::{self, CmdType, WCOKind};
@@ -204,7 +204,7 @@ pub(super) unsafe fn lock(
         // Other nodes first: behind the server's lock their holders could not commit.
         if !keeps_keys {
             lock_as(Strength::Update);
-        } else if had.is_some() {
+        } else if had.is_some() || change_of(plan, state, info).is_some_and(Change::may_ask_late) {
             lock_as(Strength::NoKeyUpdate);
         }
         if !is_newest(plan, info, old, keeps_keys) {
@@ -345,7 +345,14 @@ unsafe fn change_of(
             let old = pg_sys::table_slot_create(relation, &raw mut (*estate).es_tupleTable);
             let ops = &raw const pg_sys::TTSOpsVirtual;
             let new = pg_sys::ExecInitExtraTupleSlot(estate, (*relation).rd_att, ops);
-            Change { info, old, new, keys: key_sources(relation) }
+            let keys = pg_sys::RelationGetIndexAttrBitmap(relation, KEY);
+            let sources = key_sources(relation);
+            // Who asks for a row without a key takes the server's lock, and cannot ask anew.
+            let asks_late = (*state).operation == CmdType::CMD_UPDATE
+                && !pg_sys::bms_equal(keys, sources)
+                && !has_before_triggers(info)
+                && catalog::key_index(relation) != pg_sys::InvalidOid;
+            Change { info, old, new, sources, keys: asks_late.then_some(keys) }
         });
         pg_sys::MemoryContextSwitchTo(before);
         change
@@ -380,7 +387,9 @@ pub(super) struct Change {
     old: *mut pg_sys::TupleTableSlot,
     new: *mut pg_sys::TupleTableSlot,
     /// See [`key_sources`].
-    keys: *const pg_sys::Bitmapset,
+    sources: *const pg_sys::Bitmapset,
+    /// The keys alone, if some are generated and the row can be asked for when these are computed.
+    keys: Option<*const pg_sys::Bitmapset>,
 }
 
 /// What an UPDATE does to the row at this place, if it sets columns of a unique index.
@@ -431,8 +440,24 @@ impl Change {
     pub(super) unsafe fn keeps_keys(self) -> bool {
         // SAFETY: the caller's promise: both slots have all columns of the open table.
         unsafe {
-            !has_before_triggers(self.info) && are_stored_alike(self.keys, [self.old, self.new])
+            !has_before_triggers(self.info) && are_stored_alike(self.sources, [self.old, self.new])
         }
+    }
+
+    const fn may_ask_late(self) -> bool {
+        self.keys.is_some()
+    }
+
+    /// Whether only the generated keys can tell how the server is going to lock the row. Then [`lock`] asks for it: who
+    /// first took the weaker lock could be in the way of those for whom he waits.
+    ///
+    /// # Safety
+    /// It has just been made.
+    pub(super) unsafe fn asks_late(self) -> bool {
+        // SAFETY: the caller's promise. So far the new row has the old one's generated values.
+        self.keys.is_some_and(|keys| unsafe {
+            are_stored_alike(keys, [self.old, self.new]) && !self.keeps_keys()
+        })
     }
 
     /// Empties the slots, so that they keep no page.

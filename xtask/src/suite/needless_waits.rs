@@ -32,6 +32,7 @@ checks!("needless_waits":
     values_are_taken_in_the_order_of_indexes,
     an_upsert_that_waits_has_no_later_value,
     a_row_that_no_longer_matches_is_only_locked,
+    a_merge_keeps_no_lock_of_an_action_that_it_does_not_take,
     an_update_passes_who_waits_for_a_foreign_key_alone,
 );
 
@@ -399,4 +400,30 @@ fn a_generated_key_stays_while_its_source_changes(a: &Arena) -> Result<()> {
     follows(a, &adds("c"), &adds("d"))?;
     follows(a, refers, &adds("name"))?;
     a.expect("SELECT name, (SELECT count(*) FROM jsonb_object_keys(doc)) FROM nw_doc", "1,5")
+}
+
+fn a_merge_keeps_no_lock_of_an_action_that_it_does_not_take(a: &Arena) -> Result<()> {
+    table(a, "nw_stock")?;
+    let (first, merger, third) = (a.on(1)?, a.on(2)?, a.on(3)?);
+    third.run("SET lock_timeout = '10s'")?;
+    for (id, action) in [(1, "DELETE"), (2, "UPDATE SET v = 9")] {
+        first.run(&format!("BEGIN; UPDATE nw_stock SET v = 5 WHERE id = {id}"))?;
+        let merge = format!(
+            "BEGIN; MERGE INTO nw_stock USING (SELECT) s ON id = {id} WHEN MATCHED AND v = 0 THEN {action}"
+        );
+        while_waits(a, 2, &merger, &merge, || Ok(first.run("COMMIT").map(drop)?))??;
+        third.run(&format!("SELECT FROM nw_stock WHERE id = {id} FOR KEY SHARE"))?;
+        third.run(&format!("INSERT INTO nw_stock VALUES ({id}, 0) ON CONFLICT DO NOTHING"))?;
+        fails(&third, &format!("SELECT FROM nw_stock WHERE id = {id} FOR SHARE NOWAIT"), "55P03")?;
+        merger.run("COMMIT")?;
+    }
+    // It still does what the newest version calls for.
+    let merge =
+        "MERGE INTO nw_stock USING (SELECT) s ON id = 3 WHEN MATCHED AND v >= 0 THEN DELETE";
+    first.run("BEGIN; UPDATE nw_stock SET v = 5 WHERE id = 3")?;
+    merger.run("BEGIN")?;
+    while_waits(a, 2, &merger, merge, || Ok(first.run("COMMIT").map(drop)?))??;
+    fails(&third, "SELECT FROM nw_stock WHERE id = 3 FOR KEY SHARE NOWAIT", "55P03")?;
+    merger.run("COMMIT")?;
+    a.expect("SELECT count(*), sum(v) FROM nw_stock", "9,10")
 }

@@ -6,8 +6,8 @@
 use super::asked_indexes::Source;
 use super::new_rows;
 use super::{
-    Policy, Strength, callbacks, check_options, compat, hidden, lock_to_change, moved_rows,
-    sets_no_key, with_reader, with_watched,
+    Policy, Purpose, Reader, Strength, callbacks, check_options, compat, hidden, lock_at,
+    lock_to_change, moved_rows, sets_no_key, with_reader, with_watched,
 };
 use crate::locks::shared_rows;
 use crate::pg::parse::elements;
@@ -220,6 +220,43 @@ pub(super) unsafe fn lock(
             super::lock_merged(state, info, old, true);
         }
         new_rows::lock(state, info, new, Source::Replaces(old));
+    }
+}
+
+/// Asks for the row of a MERGE's action. If another version has come meanwhile, the server locks that by the columns that
+/// are set, and chooses anew.
+///
+/// # Safety
+/// The plan below `state` is watched, and has read the row from this table.
+pub(super) unsafe fn lock_for_action(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+    row: *mut pg_sys::TupleTableSlot,
+    updates: bool,
+) {
+    let had = (callbacks().rows_locked)();
+    // SAFETY: the caller's promise; the slot knows the row's place.
+    unsafe {
+        super::lock_merged(state, info, row, updates);
+        let (plan, table) = ((*state).ps.lefttree, (*info).ri_RelationDesc);
+        // For triggers, and for a row without a key, the server's lock is taken as for this action.
+        let has_triggers = has_before_triggers(info)
+            || (*info).ri_TrigDesc.as_ref().is_some_and(|all| all.trig_delete_before_row);
+        let is_touched =
+            |one: &Reader| !one.table.is_keyless && one.may_be_replaced((*row).tts_tid);
+        if has_triggers || !with_reader(plan, table, is_touched) {
+            return;
+        }
+        let is_weak = sets_no_key(state, info);
+        if is_newest(plan, info, row, updates && is_weak) {
+            return;
+        }
+        if updates || !is_weak {
+            return (callbacks().only_hold_rows)(had);
+        }
+        (callbacks().free_rows)(had);
+        let (place, how) = (&raw mut (*row).tts_tid, (Strength::NoKeyUpdate, Purpose::Hold));
+        lock_at(plan, table, place.into(), |reader, row| reader.lock(row, how, Policy::Wait));
     }
 }
 

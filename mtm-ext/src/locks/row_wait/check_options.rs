@@ -5,7 +5,7 @@
 
 use super::asked_indexes::Source;
 use super::new_rows;
-use super::{changed_values, lock_merged, with_watched};
+use super::{changed_values, with_watched};
 use crate::pg::parse::elements;
 use pgrx::pg_sys::{self, NodeTag, WCOKind};
 
@@ -124,7 +124,12 @@ unsafe fn lock(
             {
                 changed_values::expect(state, info);
             }
-            _ => lock_merged(state, info, row, kind == WCOKind::WCO_RLS_MERGE_UPDATE_CHECK),
+            _ => changed_values::lock_for_action(
+                state,
+                info,
+                row,
+                kind == WCOKind::WCO_RLS_MERGE_UPDATE_CHECK,
+            ),
         }
     }
 }

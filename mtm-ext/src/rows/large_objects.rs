@@ -40,6 +40,8 @@ struct Noted {
     unseen: Option<Lsn>,
     /// Numbers that an ordinary role has chosen, perhaps in a part that was rolled back.
     chosen: BTreeSet<u32>,
+    /// It is another node's, and has made a call ready that reads an object.
+    reads: bool,
 }
 
 thread_local! {
@@ -99,6 +101,8 @@ pub fn called(function: Oid) {
         955 | 3460 | 1004 | 3172 => (false, true),
         // lo_unlink
         964 => (false, false),
+        // lo_open, and lo_get without and with a part
+        952 | 3458 | 3459 if xact::is_applying() => return noted(|noted| noted.reads = true),
         _ => return,
     };
     watched::refuse_before_cluster("large objects");
@@ -197,6 +201,19 @@ pub(super) fn pass_over() {
 
 fn refuse(object: Oid) -> ! {
     watched::refuse(&format!("large object {}", object.to_u32()))
+}
+
+/// Pages come with the commit. What a function has made of them before, for an index, may be wrong here.
+fn refuse_late_pages(object: Oid) -> ! {
+    report::error(
+        PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
+        "cannot write a large object in a transaction in which an index reads one",
+        &format!(
+            "Other nodes get the contents of large object {} only after the rows.",
+            object.to_u32()
+        ),
+        "Commit the large object first. Restore a dump without --single-transaction.",
+    )
 }
 
 /// Lets the server choose a number next that no other node chooses: each has those with one remainder. If somebody
@@ -604,6 +621,7 @@ pub fn apply(payload: &[u8]) {
             Deed::Dropped if !exists(object) => {}
             Deed::Dropped if ddl::is_object_here(PAGES, object) => {}
             Deed::Dropped => call(pg_sys::F_LO_UNLINK, object),
+            _ if !ddl::replays() && noted(|noted| noted.reads) => refuse_late_pages(object),
             _ if locked.replace(object) == Some(object) => {}
             _ => prepare_writing(object),
         }

@@ -15,6 +15,7 @@ checks!("large_objects":
     drivers_write_them_without_a_query,
     owner_privileges_and_comment,
     only_what_is_committed,
+    no_index_is_made_of_pages_that_are_yet_to_come,
     made_anew_with_the_same_number,
     large_and_sparse,
     nodes_choose_different_numbers,
@@ -437,4 +438,31 @@ fn a_nodes_own_is_not_changed_by_its_number(a: &Arena) -> Result<()> {
         ensure!(left == "0,1", "node {node}: {left}");
     }
     Ok(())
+}
+
+fn no_index_is_made_of_pages_that_are_yet_to_come(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE FUNCTION lo_words(oid) RETURNS text IMMUTABLE LANGUAGE plpgsql AS
+           $$ BEGIN RETURN encode(lo_get($1), 'escape'); END $$;
+         CREATE TABLE lo_searched(id int PRIMARY KEY, body oid)",
+    )?;
+    let (index, both) = (
+        "CREATE INDEX ON lo_searched (lo_words(body))",
+        "SELECT lo_from_bytea(424242, 'fresh'); INSERT INTO lo_searched VALUES (1, 424242)",
+    );
+    let session = a.on(1)?;
+    super::value_waits::fails(&session, &format!("{both}; {index}"), "0A000")?;
+    session.run(index)?;
+    // Workers that have called the function before, too.
+    for _ in 0..5 {
+        super::value_waits::fails(&session, both, "0A000")?;
+    }
+    let object = session.one("SELECT lo_from_bytea(0, 'fresh')")?;
+    session.run(&format!("INSERT INTO lo_searched VALUES (1, {object})"))?;
+    a.expect(
+        "SET enable_seqscan = off; SELECT id FROM lo_searched WHERE lo_words(body) = 'fresh'",
+        "1",
+    )?;
+    a.run(1, "DROP TABLE lo_searched").map(drop)
 }

@@ -6,7 +6,7 @@
 //! holds for the sequences themselves when `pg_dump` reads them, and for the function that it reads them
 //! with since version 18.
 
-use super::{Superuser, pg_dump};
+use super::{Superuser, is_permanent_sequence, pg_dump};
 use crate::pg::compat::{self, Checked, expression_tree_walker, query_tree_walker};
 use crate::pg::{next_hook, parse, rights, shmem, sqlrun, xact};
 use core::ffi::{c_char, c_int, c_uint, c_void};
@@ -156,6 +156,7 @@ unsafe fn is_dumped(entry: *const pg_sys::RangeTblEntry) -> bool {
     unsafe {
         (*entry).relkind as u8 == pg_sys::RELKIND_SEQUENCE
             && pg_dump::is_reading()
+            && is_permanent_sequence((*entry).relid)
             // The plan may have the value, and a function would keep it.
             && rights::User::current().security_context() == 0
             && pg_dump::may_read((*entry).relid)
@@ -195,7 +196,8 @@ unsafe fn shown(read: Checked) -> Option<*mut pg_sys::Query> {
             return defined(read);
         }
         // A session may only look like a dump, and keep its plan. The first version of the extension lacks the function.
-        let text = if our_sequence_data() == pg_sys::InvalidOid {
+        let (ours, role) = (our_sequence_data(), rights::User::current().role());
+        let text = if ours == pg_sys::InvalidOid || !rights::may_call(role, ours) {
             let Position { last, called } = pg_dump::position(relation)?;
             format!("SELECT '{last}'::bigint, 0::bigint, {called}")
         } else {

@@ -314,5 +314,9 @@ fn no_plan_keeps_the_last_one(a: &Arena) -> Result<()> {
         reader.run("COMMIT")?;
         ensure!(shown == drawn, "{shown} after {drawn}");
     }
+    let own = a.on(1)?;
+    own.run("CREATE TEMP SEQUENCE lv_own START 7; SET synchronize_seqscans = off")?;
+    own.run("BEGIN READ ONLY")?;
+    ensure!(own.one("SELECT last_value FROM lv_own")? == "7", "a temporary one is not shown");
     Ok(())
 }

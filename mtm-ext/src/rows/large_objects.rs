@@ -203,6 +203,13 @@ fn refuse(object: Oid) -> ! {
     watched::refuse(&format!("large object {}", object.to_u32()))
 }
 
+/// Before the first page of another node's transaction: whether a call that was made ready has come to read one. Those in
+/// `ALTER COLUMN ... USING` do not.
+fn has_read() -> bool {
+    // The server's functions keep their lock on the catalog to the end.
+    noted(|noted| core::mem::take(&mut noted.reads)) && xact::has_row_lock(PAGES)
+}
+
 /// Pages come with the commit. What a function has made of them before, for an index, may be wrong here.
 fn refuse_late_pages(object: Oid) -> ! {
     report::error(
@@ -621,7 +628,7 @@ pub fn apply(payload: &[u8]) {
             Deed::Dropped if !exists(object) => {}
             Deed::Dropped if ddl::is_object_here(PAGES, object) => {}
             Deed::Dropped => call(pg_sys::F_LO_UNLINK, object),
-            _ if !ddl::replays() && noted(|noted| noted.reads) => refuse_late_pages(object),
+            _ if !ddl::replays() && has_read() => refuse_late_pages(object),
             _ if locked.replace(object) == Some(object) => {}
             _ => prepare_writing(object),
         }

@@ -16,6 +16,7 @@ checks!("large_objects":
     owner_privileges_and_comment,
     only_what_is_committed,
     no_index_is_made_of_pages_that_are_yet_to_come,
+    a_migration_reads_and_writes_them,
     made_anew_with_the_same_number,
     large_and_sparse,
     nodes_choose_different_numbers,
@@ -465,4 +466,14 @@ fn no_index_is_made_of_pages_that_are_yet_to_come(a: &Arena) -> Result<()> {
         "1",
     )?;
     a.run(1, "DROP TABLE lo_searched").map(drop)
+}
+
+fn a_migration_reads_and_writes_them(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE lo_migrated(id int PRIMARY KEY, body oid);
+         INSERT INTO lo_migrated VALUES (1, lo_from_bytea(0, repeat('x', 200000)::bytea));
+         ALTER TABLE lo_migrated ALTER body TYPE bytea USING lo_get(body)",
+    )?;
+    a.expect("SELECT length(body) FROM lo_migrated", "200000")
 }

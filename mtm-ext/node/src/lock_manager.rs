@@ -542,10 +542,19 @@ impl LockManager<'_> {
         self.answer_waiting(answer);
     }
 
-    /// The process at `at` has not changed the rows that it has locked since it `had` so many. It waits for nothing.
-    /// `answer` sends what others have waited for.
-    pub fn only_hold(&mut self, at: usize, had: u32, answer: impl FnMut(NodeId, LockMessage)) {
-        self.change_since(at, had, |lock| lock.lower(Purpose::Hold));
+    /// The process at `at` has not changed the rows that it has locked since it `had` so many. It keeps them, at
+    /// `most` so strongly, and waits for nothing. `answer` sends what others have waited for.
+    pub fn only_hold(
+        &mut self,
+        at: usize,
+        had: u32,
+        most: Strength,
+        answer: impl FnMut(NodeId, LockMessage),
+    ) {
+        self.change_since(at, had, |lock| {
+            lock.lower(Purpose::Hold);
+            lock.strength = lock.strength.min(most);
+        });
         self.release(at, u32::MAX, answer);
     }
 

@@ -1036,9 +1036,28 @@ fn a_check_passes_a_row_that_was_not_changed_after_all() {
         assert!(!world.gets(1, at, check));
     }
     let mut answered = vec![];
-    world.manager(0).only_hold(0, 1, |_, answer| answered.push(answer));
+    world.manager(0).only_hold(0, 1, Strength::Update, |_, answer| answered.push(answer));
     assert!(matches!(answered[..], [LockMessage::Granted { ticket, .. }] if ticket.place == 1));
     assert_eq!(world.updates(1, 1, 2), None, "it is still locked");
+}
+
+#[test]
+fn a_lock_that_is_weakened_keeps_its_place() {
+    let mut world = World::new(1, 2, 1, false);
+    let row = Row::new(7, 1);
+    let whole = world.want(0, 0, row, Strength::Update);
+    assert!(world.gets(0, 0, whole));
+    for (at, strength) in [(0, Strength::NoKeyUpdate), (1, Strength::KeyShare)] {
+        let wish = world.want(1, at, row, strength);
+        assert!(!world.gets(1, at, wish));
+    }
+    let mut granted = vec![];
+    world.manager(0).only_hold(0, 0, Strength::NoKeyUpdate, |_, answer| {
+        if let LockMessage::Granted { ticket, .. } = answer {
+            granted.push(ticket.place);
+        }
+    });
+    assert_eq!(granted, [1]);
 }
 
 #[test]

@@ -265,8 +265,8 @@ pub fn release(keeps: u32) {
 }
 
 /// The rows that this session has locked since it had so many stay as they are: nobody waits who only checks them.
-pub fn only_hold(had: u32) {
-    answering(|locks, me, answer| locks.only_hold(me, had, answer));
+pub fn only_hold(had: u32, most: Strength) {
+    answering(|locks, me, answer| locks.only_hold(me, had, most, answer));
 }
 
 /// See [`LockManager::preclaim`].

@@ -284,7 +284,7 @@ unsafe extern "C-unwind" fn advance(plan: *mut pg_sys::PlanState) -> Execute {
                 break;
             }
             Some(Purpose::Hold) if matches!(taker, Taker::Changes(_)) => {
-                (callbacks().only_hold_rows)(row.had)
+                (callbacks().only_hold_rows)(row.had, Strength::Update)
             }
             Some(_) => {}
         }

@@ -64,8 +64,8 @@ pub struct Callbacks {
     pub takes_values: fn() -> bool,
     /// Frees rows that it has locked since it had so many.
     pub free_rows: fn(u32),
-    /// It keeps these, and has not changed them.
-    pub only_hold_rows: fn(u32),
+    /// It keeps these, at most so strongly, and has not changed them.
+    pub only_hold_rows: fn(u32, Strength),
     /// Its statement is yet to come to these, and locks each once more then.
     pub preclaim_rows: fn(u32),
     /// It comes to no more of these.

@@ -422,8 +422,28 @@ fn a_merge_keeps_no_lock_of_an_action_that_it_does_not_take(a: &Arena) -> Result
         "MERGE INTO nw_stock USING (SELECT) s ON id = 3 WHEN MATCHED AND v >= 0 THEN DELETE";
     first.run("BEGIN; UPDATE nw_stock SET v = 5 WHERE id = 3")?;
     merger.run("BEGIN")?;
-    while_waits(a, 2, &merger, merge, || Ok(first.run("COMMIT").map(drop)?))??;
-    fails(&third, "SELECT FROM nw_stock WHERE id = 3 FOR KEY SHARE NOWAIT", "55P03")?;
-    merger.run("COMMIT")?;
+    // And before who has come later.
+    std::thread::scope(|scope| {
+        let mut later = None;
+        while_waits(a, 2, &merger, merge, || {
+            let backend = third.backend()?;
+            later = Some(
+                scope.spawn(|| third.run("UPDATE nw_stock SET v = 7 WHERE id = 3 RETURNING v")),
+            );
+            comes_true(
+                a,
+                3,
+                &format!(
+                    "SELECT wait_event_type = 'Lock' FROM pg_stat_activity WHERE pid = {backend}"
+                ),
+            )?;
+            Ok(first.run("COMMIT").map(drop)?)
+        })??;
+        fails(&first, "SELECT FROM nw_stock WHERE id = 3 FOR KEY SHARE NOWAIT", "55P03")?;
+        merger.run("COMMIT")?;
+        let changed = later.map(|later| later.join().expect("no panic in a client")).transpose()?;
+        ensure!(changed.is_some_and(|rows| rows.is_empty()), "the update has come first");
+        Ok(())
+    })?;
     a.expect("SELECT count(*), sum(v) FROM nw_stock", "9,10")
 }

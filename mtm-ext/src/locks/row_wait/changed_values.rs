@@ -6,8 +6,8 @@
 use super::asked_indexes::Source;
 use super::new_rows;
 use super::{
-    Policy, Purpose, Reader, Strength, callbacks, check_options, compat, hidden, lock_at,
-    lock_to_change, moved_rows, sets_no_key, with_reader, with_watched,
+    Policy, Reader, Strength, callbacks, check_options, compat, hidden, lock_to_change, moved_rows,
+    sets_no_key, with_reader, with_watched,
 };
 use crate::locks::shared_rows;
 use crate::pg::parse::elements;
@@ -145,6 +145,13 @@ unsafe fn has_before_triggers(info: *mut pg_sys::ResultRelInfo) -> bool {
     unsafe { (*info).ri_TrigDesc.as_ref().is_some_and(|all| all.trig_update_before_row) }
 }
 
+/// # Safety
+/// As [`has_before_triggers`].
+unsafe fn has_before_delete_triggers(info: *mut pg_sys::ResultRelInfo) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { (*info).ri_TrigDesc.as_ref().is_some_and(|all| all.trig_delete_before_row) }
+}
+
 /// Has the new values of a row asked for when they are stored, if it can get any.
 ///
 /// # Safety
@@ -240,23 +247,17 @@ pub(super) unsafe fn lock_for_action(
         super::lock_merged(state, info, row, updates);
         let (plan, table) = ((*state).ps.lefttree, (*info).ri_RelationDesc);
         // For triggers, and for a row without a key, the server's lock is taken as for this action.
-        let has_triggers = has_before_triggers(info)
-            || (*info).ri_TrigDesc.as_ref().is_some_and(|all| all.trig_delete_before_row);
+        let has_triggers = has_before_triggers(info) || has_before_delete_triggers(info);
         let is_touched =
             |one: &Reader| !one.table.is_keyless && one.may_be_replaced((*row).tts_tid);
         if has_triggers || !with_reader(plan, table, is_touched) {
             return;
         }
         let is_weak = sets_no_key(state, info);
-        if is_newest(plan, info, row, updates && is_weak) {
-            return;
+        if !is_newest(plan, info, row, updates && is_weak) {
+            let most = if is_weak { Strength::NoKeyUpdate } else { Strength::Update };
+            (callbacks().only_hold_rows)(had, most);
         }
-        if updates || !is_weak {
-            return (callbacks().only_hold_rows)(had);
-        }
-        (callbacks().free_rows)(had);
-        let (place, how) = (&raw mut (*row).tts_tid, (Strength::NoKeyUpdate, Purpose::Hold));
-        lock_at(plan, table, place.into(), |reader, row| reader.lock(row, how, Policy::Wait));
     }
 }
 
@@ -280,7 +281,7 @@ unsafe fn lock_moved(
         let old = replaced_row(state, info);
         super::lock_merged(state, info, old, false);
         // A trigger may keep a row where it is, for which no partition would be found.
-        let may_stay = (*info).ri_TrigDesc.as_ref().is_some_and(|all| all.trig_delete_before_row);
+        let may_stay = has_before_delete_triggers(info);
         if !may_stay && is_newest((*state).ps.lefttree, info, old, false) {
             moved_rows::route(state, info, new, |row| new_rows::expect(state, row, Source::Moves));
         }

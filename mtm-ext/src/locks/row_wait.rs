@@ -82,6 +82,8 @@ struct Watched {
     unasked: u32,
     /// What was asked for the last row, while the server may yet pass it by.
     offered: SmallVec<[Offered; 2]>,
+    /// The last row is yet to be asked for, with its generated keys. So many were locked before it.
+    put_off: Option<u32>,
     /// Nobody is asked for further rows.
     enough: bool,
     /// Nor for further unique values.
@@ -202,6 +204,7 @@ unsafe fn watch_plan(plan: *mut pg_sys::PlanState, taker: Taker) -> bool {
                 changing: core::ptr::null_mut(),
                 unasked: 0,
                 offered: SmallVec::new(),
+                put_off: None,
                 enough: false,
                 enough_values: false,
                 query: None,
@@ -335,7 +338,7 @@ pub(super) fn keep_row(plan: *mut pg_sys::PlanState) {
 /// The plan has just given it. Within [`whole_errors::pass`].
 unsafe fn lock_rows(plan: *mut pg_sys::PlanState, slot: *mut pg_sys::TupleTableSlot) -> bool {
     let taker = with_watched(plan, |watched| {
-        watched.changing = core::ptr::null_mut();
+        (watched.changing, watched.put_off) = (core::ptr::null_mut(), None);
         (watched.taker, watched.enough, watched.next, watched.query.take())
     });
     let Some((taker, enough, next, query)) = taker else { return true };
@@ -425,20 +428,21 @@ unsafe fn lock_changed(
             true => Strength::NoKeyUpdate,
             false => Strength::Update,
         };
+        let is_put_off = change.is_some_and(|change| change.asks_late());
         if query.is_some_and(|query| {
             updates && change.is_none() && optimistic::is_possible(&*query, target)
         }) {
             lock_to_change(plan, info.ri_RelationDesc, place, strength, Policy::Optimistic);
         } else {
             let had = offer(plan, info.ri_RelationDesc, place, Strength::NoKeyUpdate);
-            let operation = taker::operation(info, !updates);
-            let claim = turns::Claim { how: (strength(), Purpose::Change), operation, had };
-            if !change.is_some_and(|change| change.asks_late()) {
-                lock_at(plan, info.ri_RelationDesc, place, |reader, row| claim.lock(reader, row));
+            match is_put_off {
+                true => drop(with_watched(plan, |watched| watched.put_off = Some(had))),
+                false => claim(plan, target, place, (strength(), updates), had),
             }
         }
         // Each row of a statement that counts none would have to be looked at afterwards.
-        if !(*state).canSetTag && !may_be_replaced(plan, info.ri_RelationDesc, place) {
+        if !(*state).canSetTag && !is_put_off && !may_be_replaced(plan, info.ri_RelationDesc, place)
+        {
             keep_row(plan);
         }
         if updates {
@@ -447,6 +451,25 @@ unsafe fn lock_changed(
         if let Some(change) = change {
             change.finish();
         }
+    }
+}
+
+/// Locks the row at this place, which a statement is to update or else to delete. It `had` so many before.
+///
+/// # Safety
+/// As [`row_at`]. Within [`whole_errors::pass`].
+unsafe fn claim(
+    plan: *mut pg_sys::PlanState,
+    info: *mut pg_sys::ResultRelInfo,
+    place: pg_sys::Datum,
+    (strength, updates): (Strength, bool),
+    had: u32,
+) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let operation = taker::operation(&*info, !updates);
+        let claim = turns::Claim { how: (strength, Purpose::Change), operation, had };
+        lock_at(plan, (*info).ri_RelationDesc, place, |reader, row| claim.lock(reader, row));
     }
 }
 

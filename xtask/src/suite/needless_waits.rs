@@ -399,7 +399,21 @@ fn a_generated_key_stays_while_its_source_changes(a: &Arena) -> Result<()> {
     passes(a, &adds("b"), refers)?;
     follows(a, &adds("c"), &adds("d"))?;
     follows(a, refers, &adds("name"))?;
-    a.expect("SELECT name, (SELECT count(*) FROM jsonb_object_keys(doc)) FROM nw_doc", "1,5")
+    // A row that no longer matches after the wait is only locked.
+    let (first, second) = (a.on(1)?, a.on(2)?);
+    first.run(&format!("BEGIN; {}", adds("e")))?;
+    let passed =
+        format!("BEGIN; WITH u AS ({} WHERE NOT doc ? 'e' RETURNING id) TABLE u", adds("f"));
+    while_waits(a, 2, &second, &passed, || Ok(first.run("COMMIT").map(drop)?))??;
+    a.run(
+        3,
+        "SET LOCAL lock_timeout = '10s'; INSERT INTO nw_doc VALUES (1) ON CONFLICT DO NOTHING",
+    )?;
+    // Behind a holder of its own node, too, a wait can be given up.
+    let behind = a.on(2)?;
+    fails(&behind, &format!("SET LOCAL lock_timeout = '50ms'; {}", adds("g")), "55P03")?;
+    second.run("COMMIT")?;
+    a.expect("SELECT name, (SELECT count(*) FROM jsonb_object_keys(doc)) FROM nw_doc", "1,6")
 }
 
 fn a_merge_keeps_no_lock_of_an_action_that_it_does_not_take(a: &Arena) -> Result<()> {

@@ -193,7 +193,7 @@ pub(super) unsafe fn merges_by_values(
 /// Asks for what the new version of a row has that the old one has not.
 ///
 /// # Safety
-/// The plan below `state` is watched, and `state` checks that version for this table.
+/// The plan below `state` is watched, and `state` checks that version for this table. Within [`crate::pg::whole_errors::pass`].
 pub(super) unsafe fn lock(
     state: *mut pg_sys::ModifyTableState,
     info: *mut pg_sys::ResultRelInfo,
@@ -209,9 +209,12 @@ pub(super) unsafe fn lock(
         let had = merges_by_values(state, info).then(callbacks().rows_locked);
         // What foreign keys refer to may have been changed by a trigger, or be another one's that the statement sets back.
         // Other nodes first: behind the server's lock their holders could not commit.
-        if !keeps_keys {
+        if let Some(had) = with_watched(plan, |watched| watched.put_off.take()).flatten() {
+            let strength = if keeps_keys { Strength::NoKeyUpdate } else { Strength::Update };
+            super::claim(plan, info, place, (strength, true), had);
+        } else if !keeps_keys {
             lock_as(Strength::Update);
-        } else if had.is_some() || change_of(plan, state, info).is_some_and(Change::may_ask_late) {
+        } else if had.is_some() {
             lock_as(Strength::NoKeyUpdate);
         }
         if !is_newest(plan, info, old, keeps_keys) {
@@ -390,7 +393,7 @@ unsafe fn change_of(
                 && !pg_sys::bms_equal(keys, sources)
                 && !has_before_triggers(info)
                 && catalog::key_index(relation) != pg_sys::InvalidOid;
-            Change { info, old, new, sources, keys: asks_late.then_some(keys) }
+            Change { info, old, new, sources, late_keys: asks_late.then_some(keys) }
         });
         pg_sys::MemoryContextSwitchTo(before);
         change
@@ -427,7 +430,7 @@ pub(super) struct Change {
     /// See [`key_sources`].
     sources: *const pg_sys::Bitmapset,
     /// The keys alone, if some are generated and the row can be asked for when these are computed.
-    keys: Option<*const pg_sys::Bitmapset>,
+    late_keys: Option<*const pg_sys::Bitmapset>,
 }
 
 /// What an UPDATE does to the row at this place, if it sets columns of a unique index.
@@ -482,10 +485,6 @@ impl Change {
         }
     }
 
-    const fn may_ask_late(self) -> bool {
-        self.keys.is_some()
-    }
-
     /// Whether only the generated keys can tell how the server is going to lock the row. Then [`lock`] asks for it: who
     /// first took the weaker lock could be in the way of those for whom he waits.
     ///
@@ -493,7 +492,7 @@ impl Change {
     /// It has just been made.
     pub(super) unsafe fn asks_late(self) -> bool {
         // SAFETY: the caller's promise. So far the new row has the old one's generated values.
-        self.keys.is_some_and(|keys| unsafe {
+        self.late_keys.is_some_and(|keys| unsafe {
             are_stored_alike(keys, [self.old, self.new]) && !self.keeps_keys()
         })
     }

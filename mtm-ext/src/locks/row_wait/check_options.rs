@@ -7,6 +7,7 @@ use super::asked_indexes::Source;
 use super::new_rows;
 use super::{changed_values, with_watched};
 use crate::pg::parse::elements;
+use crate::pg::whole_errors;
 use pgrx::pg_sys::{self, NodeTag, WCOKind};
 
 /// From now on the rows of this table that get this kind of check are asked for.
@@ -78,7 +79,7 @@ unsafe fn kind_of(prepared: *mut pg_sys::ExprState) -> WCOKind::Type {
     unsafe { (*(*prepared).expr.cast::<pg_sys::WithCheckOption>()).kind }
 }
 
-#[pgrx::pg_guard]
+/// A plain frame.
 unsafe extern "C-unwind" fn check(
     prepared: *mut pg_sys::ExprState,
     context: *mut pg_sys::ExprContext,
@@ -87,12 +88,8 @@ unsafe extern "C-unwind" fn check(
     // SAFETY: the server calls it with what `add` has made, and with a row of that table in the context.
     unsafe {
         let row = (*context).ecxt_scantuple;
-        lock(
-            (*prepared).parent.cast(),
-            (*prepared).evalfunc_private.cast(),
-            kind_of(prepared),
-            row,
-        );
+        let (state, info) = ((*prepared).parent.cast(), (*prepared).evalfunc_private.cast());
+        whole_errors::pass(|| lock(state, info, kind_of(prepared), row));
         (*context).ecxt_scantuple = row;
         *is_null = false;
         true.into()
@@ -100,7 +97,7 @@ unsafe extern "C-unwind" fn check(
 }
 
 /// # Safety
-/// `state` checks this row of the table.
+/// `state` checks this row of the table. Within [`whole_errors::pass`].
 unsafe fn lock(
     state: *mut pg_sys::ModifyTableState,
     info: *mut pg_sys::ResultRelInfo,

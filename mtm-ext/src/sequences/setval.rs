@@ -7,8 +7,8 @@ use super::{
 use crate::ddl::{emit_about, emit_bound, mark_replicable, replicates};
 use crate::guc;
 use crate::pg::catalog::names;
-use crate::pg::xact;
-use crate::transaction::writes_past_cluster;
+use crate::pg::{lockwait, xact};
+use crate::transaction::{single_statement, writes_past_cluster};
 use core::cell::RefCell;
 use mtm_core::sequence::Position;
 use mtm_logrep::ddl::Message;
@@ -61,6 +61,12 @@ fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
         writes_past_cluster::writes();
     }
     crate::ddl::watched::check_setval();
+    if has_looked_at(sequence)
+        && !(replicates() && is_permanent_sequence(sequence) && is_forward(sequence, at))
+    {
+        // No rollback takes it back, so a second execution would see something else.
+        single_statement::not_again();
+    }
     if replicates() && is_permanent_sequence(sequence) {
         if let Some(record) = set_everywhere(sequence, at) {
             series::warn_if_left(sequence, record, at);
@@ -69,6 +75,19 @@ fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
         native_setval(sequence, within_catalog(sequence, at));
     }
     at.last
+}
+
+/// Whether this transaction has read a sequence or drawn from it, by the lock that stays of that.
+fn has_looked_at(sequence: pg_sys::Oid) -> bool {
+    [pg_sys::AccessShareLock, pg_sys::RowExclusiveLock]
+        .into_iter()
+        .any(|mode| lockwait::holds((pg_sys::RelationRelationId, sequence), mode.cast_signed()))
+}
+
+/// Whether it is as if others had drawn values.
+fn is_forward(sequence: pg_sys::Oid, to: Position) -> bool {
+    let now = last_value::read(sequence);
+    to == now || to.called && definition(sequence).later(now.last, to.last) == to.last
 }
 
 /// Returns the record that it went by.

@@ -194,13 +194,19 @@ pub fn not_again() {
 
 /// A function is about to be called.
 pub(crate) fn calls(function: Oid) {
-    /// The server's functions that read what the first execution has left in the session, or use something up.
-    const ONCE: [u32; 5] = [
+    /// The server's functions that read what the first execution has left in the session, use something up, or act
+    /// outside of the transaction.
+    const ONCE: [u32; 10] = [
         pg_sys::F_CURRVAL,
         pg_sys::F_LASTVAL,
         pg_sys::F_PG_LOGICAL_SLOT_GET_CHANGES,
         pg_sys::F_PG_LOGICAL_SLOT_GET_BINARY_CHANGES,
         pg_sys::F_PG_REPLICATION_SLOT_ADVANCE,
+        pg_sys::F_PG_CREATE_PHYSICAL_REPLICATION_SLOT,
+        pg_sys::F_PG_CREATE_LOGICAL_REPLICATION_SLOT,
+        pg_sys::F_PG_DROP_REPLICATION_SLOT,
+        pg_sys::F_PG_CANCEL_BACKEND,
+        pg_sys::F_PG_TERMINATE_BACKEND,
     ];
     if matches!(STATE.get(), State::Once) || xact::is_applying() {
         return;
@@ -262,7 +268,7 @@ pub(crate) fn looks_up(function: Oid) {
 /// that it has no such effects.
 fn may_act_outside(function: Oid) -> bool {
     use pg_sys::SysCacheIdentifier::{LANGOID, PROCOID};
-    /// Ours in the place of the server's; those for advisory locks say themselves when it is for the session.
+    /// Ours in the place of the server's; `setval` and those for advisory locks say themselves when they must not be repeated.
     const HARMLESS: [&CStr; 5] =
         [c"setval", c"sequence_last_value", c"notify", c"advisory_lock", c"try_advisory_lock"];
     // SAFETY: cache look-ups inside a transaction; each row is read before it is given back.

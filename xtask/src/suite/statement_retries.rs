@@ -164,6 +164,16 @@ fn what_must_not_be_done_twice(a: &Arena) -> Result<()> {
         ("SELECT nextval('str_once_seq')", format!("{update} AND lastval() > 0")),
         (cursor, format!("DO 'DECLARE k refcursor = ''held''; BEGIN MOVE k; {update}; END'")),
         (cursor, format!("{update} AND str_fetches('held') > 0")),
+        (
+            "",
+            format!("{update} AND nextval('str_once_seq') + setval('str_once_seq', 1, false) > 0"),
+        ),
+        (
+            "",
+            format!(
+                "{update} AND (SELECT count(pg_cancel_backend(pid)) = 0 FROM pg_stat_activity WHERE pid = 0)"
+            ),
+        ),
         ("", format!("DO 'BEGIN COPY str_once TO ''/dev/null''; {update}; END'")),
         ("", format!("WITH logged AS (INSERT INTO str_once_c VALUES (1)) {update}")),
         (

@@ -156,19 +156,6 @@ impl Wanted {
     fn behind(&self) -> Option<Strength> {
         self.missing.iter().filter_map(|node| self.held[node.index()]).max()
     }
-
-    /// Whether another request need not wait for this one, since it goes with the locks that this one waits for.
-    /// Or since it may be the one that this one waits for, with another span, or through who seems to have the row and
-    /// waits for it in his server. Locks of tables stand in line.
-    fn is_passed_by(&self, other: &Request) -> bool {
-        self.request.comes_before(other)
-            && !other.row.is_whole()
-            && self.behind().is_some_and(|held| {
-                other.has_spans
-                    || !held.excludes(other.strength)
-                    || other.has.is_some_and(|has| has.excludes(held))
-            })
-    }
 }
 
 /// A sleeper that looks whether it still has its row before it goes on.
@@ -586,10 +573,31 @@ impl LockManager<'_> {
         self.holders(request).map(|lock| lock.strength).max()
     }
 
+    /// The strongest way in which somebody has the row for whom a wish waits in the end. Through others in the line that may
+    /// be a process of its own node.
+    fn awaited(&self, wanted: &Wanted) -> Option<Strength> {
+        let here =
+            || self.local_holders(wanted.request.ticket.place as usize).map(|one| one.1).max();
+        wanted.behind().or_else(here)
+    }
+
+    /// Whether another request need not wait for a wish, since it goes with the locks that the wish waits for.
+    /// Or since it may be the one that the wish waits for, with another span, or through who seems to have the row and
+    /// waits for it in his server. Locks of tables stand in line.
+    fn is_passed_by(&self, wanted: &Wanted, other: &Request) -> bool {
+        wanted.request.comes_before(other)
+            && !other.row.is_whole()
+            && self.awaited(wanted).is_some_and(|held| {
+                other.has_spans
+                    || !held.excludes(other.strength)
+                    || other.has.is_some_and(|has| has.excludes(held))
+            })
+    }
+
     /// Gives new tickets to those whom this request passes, in their order. Returns their places.
     fn let_pass(&mut self, request: &Request) -> Vec<usize> {
         let mut passed: Vec<Wanted> =
-            self.wishes().filter(|wanted| wanted.is_passed_by(request)).copied().collect();
+            self.wishes().filter(|wanted| self.is_passed_by(wanted, request)).copied().collect();
         passed.sort_unstable_by_key(|wanted| wanted.request.ticket);
         let renew = |old: Wanted| {
             let at = self.renew(old.request, old.others);
@@ -772,10 +780,12 @@ impl LockManager<'_> {
         answer: impl FnMut(NodeId, LockMessage),
     ) -> Vec<usize> {
         let wanted = self.places.get(ticket.place as usize).and_then(|place| place.wanted);
-        let Some(wanted) = wanted.filter(|one| one.behind().is_some()) else { return Vec::new() };
+        let Some(wanted) = wanted.filter(|one| self.awaited(one).is_some()) else {
+            return Vec::new();
+        };
         let waiting = self.shared.waiting.iter().flatten().take(self.shared.n_waiting as usize);
         let mut waiting = waiting.map(|one| one.request);
-        let Some(passes) = waiting.find(|other| wanted.is_passed_by(other)) else {
+        let Some(passes) = waiting.find(|other| self.is_passed_by(&wanted, other)) else {
             return Vec::new();
         };
         let passed = self.let_pass(&passes);

@@ -380,8 +380,8 @@ impl World {
         if let Doing::Rests(_) | Doing::Works(_) | Doing::Tries(_) = client.doing {
             client.since = now;
         }
-        // Large transactions have their rows for longer.
-        let limit = if self.larges > 0 { 10 * LIMIT_US } else { LIMIT_US };
+        // Large transactions have their rows for longer. With rollbacks one deadlock follows the other before who waits.
+        let limit = LIMIT_US * if self.larges > 0 { 10 } else { 1 + u64::from(self.rollbacks > 0) };
         assert!(now - client.since < limit, "somebody waits for ever: {}", self.told());
         match self.nodes[node].clients[at].doing {
             Doing::Rests(until) | Doing::Works(until) | Doing::Tries(until) if until > now => {}
@@ -814,6 +814,20 @@ fn who_goes_with_the_last_holder_passes_when_a_stronger_one_has_ended() {
         }
         // Neither has had to ask again.
         assert!(!world.gets(1, 0, Wish::Has) && world.gets(2, 0, Wish::Has));
+    }
+}
+
+#[test]
+fn who_stands_in_line_is_passed_as_for_the_holder_on_his_own_node() {
+    for (held, passes) in [(Strength::NoKeyUpdate, true), (Strength::Update, false)] {
+        let (mut world, row) = (World::new(1, 3, 1, false), Row::new(7, 1));
+        let mut gets = |node, at, strength| {
+            let wish = world.want(node, at, row, strength);
+            world.gets(node, at, wish)
+        };
+        assert!(gets(0, 0, held));
+        assert!(!gets(1, 0, Strength::NoKeyUpdate) && !gets(0, 1, Strength::Update));
+        assert_eq!(gets(2, 0, Strength::KeyShare), passes);
     }
 }
 

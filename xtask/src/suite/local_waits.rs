@@ -23,6 +23,7 @@ checks!("local_waits":
     who_is_waited_for_takes_a_row_again,
     a_generated_key_that_stays_needs_no_wait,
     who_goes_with_the_holder_passes_a_sleeper,
+    and_who_stands_in_line_for_that_holder,
     a_row_is_locked_by_the_key_that_it_got_meanwhile,
 );
 
@@ -291,6 +292,23 @@ fn who_goes_with_the_holder_passes_a_sleeper(a: &Arena) -> Result<()> {
         sleeper.run("COMMIT")?;
     }
     Ok(())
+}
+
+/// That one is of the holder's node, and hears from other nodes only of somebody who waits before him.
+fn and_who_stands_in_line_for_that_holder(a: &Arena) -> Result<()> {
+    table(a, "lw_line")?;
+    let (holder, first, second, child) = (a.on(1)?, a.on(2)?, a.on(1)?, a.on(3)?);
+    let update = "UPDATE lw_line SET v = v + 1 WHERE id = 1";
+    holder.run(&format!("BEGIN; {update}"))?;
+    child.run("SET lock_timeout = '5s'")?;
+    while_waits(a, 2, &first, update, || {
+        let deleted = while_waits(a, 1, &second, "DELETE FROM lw_line WHERE id = 1", || {
+            let passed = child.run("SELECT FROM lw_line WHERE id = 1 FOR KEY SHARE");
+            Ok(holder.run("COMMIT").and(passed).map(drop)?)
+        });
+        Ok(deleted?.map(drop)?)
+    })??;
+    a.expect("SELECT count(*) FROM lw_line WHERE id = 1", "0")
 }
 
 fn a_row_is_locked_by_the_key_that_it_got_meanwhile(a: &Arena) -> Result<()> {

@@ -53,7 +53,7 @@ impl LockManager<'_> {
 
     /// Other processes of this node that are in the way of the one at `at`, and how much of its row they have. None unless
     /// all nodes have said that it only stands in line: a holder there might come to wait for the shared lock.
-    fn local_holders(&self, at: usize) -> impl Iterator<Item = (usize, Strength)> {
+    pub(super) fn local_holders(&self, at: usize) -> impl Iterator<Item = (usize, Strength)> {
         let stands_in_line =
             |one: &Wanted| one.missing.difference(one.busy).is_empty() && one.behind().is_none();
         let request = self.places[at].wanted.filter(stands_in_line).map(|one| one.request);

@@ -381,7 +381,8 @@ unsafe fn lock_rows(plan: *mut pg_sys::PlanState, slot: *mut pg_sys::TupleTableS
                 marked_rows::lock(state, slot, &|table, place, strength, policy| {
                     let (had, how) =
                         (offer(plan, table, place, strength), (strength, Purpose::Hold));
-                    let claim = turns::Claim { how, operation: XLTW_Oper::XLTW_Lock, had };
+                    let claim =
+                        turns::Claim { how, newer: strength, operation: XLTW_Oper::XLTW_Lock, had };
                     lock_at(plan, table, place, |reader, row| match policy {
                         Policy::Wait => claim.lock(reader, row),
                         _ => reader.lock(row, how, policy),
@@ -435,9 +436,16 @@ unsafe fn lock_changed(
             lock_to_change(plan, info.ri_RelationDesc, place, strength, Policy::Optimistic);
         } else {
             let had = offer(plan, info.ri_RelationDesc, place, Strength::NoKeyUpdate);
-            match is_put_off {
-                true => drop(with_watched(plan, |watched| watched.put_off = Some(had))),
-                false => claim(plan, target, place, (strength(), updates), had),
+            let strength = strength();
+            if is_put_off {
+                with_watched(plan, |watched| watched.put_off = Some(had));
+            } else if updates
+                && strength == Strength::Update
+                && !changed_values::is_sure_of_key(target, change)
+            {
+                lock_to_change(plan, info.ri_RelationDesc, place, || strength, Policy::Wait);
+            } else {
+                claim(plan, target, place, (strength, strength, updates), had);
             }
         }
         // Each row of a statement that counts none would have to be looked at afterwards.
@@ -454,7 +462,8 @@ unsafe fn lock_changed(
     }
 }
 
-/// Locks the row at this place, which a statement is to update or else to delete. It `had` so many before.
+/// Locks the row at this place, which a statement is to update or else to delete, or so a `newer` version of it. It `had`
+/// so many before.
 ///
 /// # Safety
 /// As [`row_at`]. Within [`whole_errors::pass`].
@@ -462,18 +471,18 @@ unsafe fn claim(
     plan: *mut pg_sys::PlanState,
     info: *mut pg_sys::ResultRelInfo,
     place: pg_sys::Datum,
-    (strength, updates): (Strength, bool),
+    (strength, newer, updates): (Strength, Strength, bool),
     had: u32,
 ) {
     // SAFETY: the caller's promise.
     unsafe {
         let operation = taker::operation(&*info, !updates);
-        let claim = turns::Claim { how: (strength, Purpose::Change), operation, had };
+        let claim = turns::Claim { how: (strength, Purpose::Change), newer, operation, had };
         lock_at(plan, (*info).ri_RelationDesc, place, |reader, row| claim.lock(reader, row));
     }
 }
 
-/// The server has decided to update or delete this row: for a MERGE, an ON CONFLICT, or since it moves.
+/// The server has decided to update or delete this row, and waits on this node by itself.
 ///
 /// # Safety
 /// The plan below `state` is watched, and has read the row from this table.

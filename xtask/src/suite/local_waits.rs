@@ -6,7 +6,7 @@ use super::checks;
 use super::row_waits::{table, while_waits, while_waits_here};
 use super::value_waits::fails;
 use crate::wait::until;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 
 checks!("local_waits":
@@ -256,6 +256,12 @@ fn a_row_that_is_deleted_after_a_wait_stays_locked(a: &Arena) -> Result<()> {
 /// As a new child beside somebody who waits to lock its parent. The holder may come to wait for that child's transaction.
 fn who_goes_with_the_holder_passes_a_sleeper(a: &Arena) -> Result<()> {
     table(a, "lw_passed")?;
+    a.run(1, "ALTER TABLE lw_passed ADD u int UNIQUE")?;
+    let merge = |action| {
+        format!(
+            "MERGE INTO lw_passed USING (SELECT) s ON id = 1 WHEN MATCHED {action}; SELECT v FROM lw_passed WHERE id = 1"
+        )
+    };
     let lock = |how| format!("SELECT v FROM lw_passed WHERE id = 1 FOR {how}");
     let update = |id| format!("UPDATE lw_passed SET v = v + 1 WHERE id = {id} RETURNING v");
     for (held, wanted, passes, found) in [
@@ -263,9 +269,17 @@ fn who_goes_with_the_holder_passes_a_sleeper(a: &Arena) -> Result<()> {
         (lock("SHARE"), update(1), lock("SHARE NOWAIT"), "2"),
         (
             update(1),
-            "DELETE FROM lw_passed WHERE id = 1 RETURNING v".into(),
+            "UPDATE lw_passed SET u = 1 WHERE id = 1 RETURNING v".into(),
             lock("KEY SHARE"),
             "3",
+        ),
+        (update(1), merge("THEN UPDATE SET u = 2"), lock("KEY SHARE"), "4"),
+        (lock("SHARE"), merge("THEN UPDATE SET v = 5"), lock("SHARE NOWAIT"), "5"),
+        (
+            update(1),
+            "DELETE FROM lw_passed WHERE id = 1 RETURNING v".into(),
+            lock("KEY SHARE"),
+            "6",
         ),
     ] {
         let (holder, sleeper, other) = (a.on(1)?, a.on(1)?, a.on(2)?);
@@ -314,19 +328,29 @@ fn and_who_stands_in_line_for_that_holder(a: &Arena) -> Result<()> {
 fn a_row_is_locked_by_the_key_that_it_got_meanwhile(a: &Arena) -> Result<()> {
     a.run(
         1,
-        "CREATE TABLE lw_moved(id int PRIMARY KEY, v int); INSERT INTO lw_moved VALUES (1, 0)",
+        "CREATE TABLE lw_moved(id int PRIMARY KEY, v int, u int UNIQUE); INSERT INTO lw_moved VALUES (1, 0)",
     )?;
-    for sql in ["TABLE lw_moved FOR UPDATE", "UPDATE lw_moved SET v = 1", "DELETE FROM lw_moved"] {
+    for sql in [
+        "TABLE lw_moved FOR UPDATE",
+        "UPDATE lw_moved SET v = 1",
+        "UPDATE lw_moved SET u = id",
+        "UPDATE lw_moved SET id = id + 10",
+        "MERGE INTO lw_moved USING (SELECT) s ON true WHEN MATCHED THEN UPDATE SET v = 2",
+        "MERGE INTO lw_moved USING (SELECT) s ON true WHEN MATCHED THEN UPDATE SET u = u",
+        "MERGE INTO lw_moved USING (SELECT) s ON true WHEN MATCHED THEN UPDATE SET u = id, v = 0",
+        "MERGE INTO lw_moved USING (SELECT) s ON true WHEN MATCHED AND v >= 0 THEN DELETE",
+        "DELETE FROM lw_moved",
+    ] {
         let (holder, waiter, other) = (a.on(1)?, a.on(1)?, a.on(2)?);
         let old = holder.one("BEGIN; SELECT id FROM lw_moved FOR UPDATE")?;
         waiter.run("BEGIN")?;
         while_waits_here(a, 1, &waiter, sql, || {
-            Ok(holder.run("UPDATE lw_moved SET id = id + 1; COMMIT").map(drop)?)
+            Ok(holder.run("UPDATE lw_moved SET id = id + 1, v = -1; COMMIT").map(drop)?)
         })??;
-        fails(&other, "TABLE lw_moved FOR SHARE NOWAIT", "55P03")?;
+        fails(&other, "TABLE lw_moved FOR SHARE NOWAIT", "55P03").context(sql)?;
         other.run(&format!(
             "BEGIN; SET LOCAL lock_timeout = '5s'; INSERT INTO lw_moved VALUES ({old}); ROLLBACK"
-        ))?;
+        )).context(sql)?;
         waiter.run("COMMIT")?;
     }
     Ok(())

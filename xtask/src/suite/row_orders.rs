@@ -247,10 +247,17 @@ fn errors_keep_their_fields(a: &Arena) -> Result<()> {
     let name = one.one("SELECT name FROM ro_fails('UPDATE ro_fields SET v = id::ro_small')")?;
     ensure!(name == "is_small", "constraint {name:?}");
     holder.run("BEGIN; SELECT FROM ro_fields WHERE id = 1 FOR SHARE")?;
-    let context = one.one(
-        "SET lock_timeout = 20; SELECT context FROM ro_fails('DELETE FROM ro_fields WHERE id = 1')",
-    )?;
-    ensure!(context.starts_with("while deleting tuple"), "{context}");
+    one.run("SET lock_timeout = 20")?;
+    let merge = "MERGE INTO ro_fields USING (SELECT) s ON id = 1 WHEN MATCHED THEN";
+    for (sql, doing) in [
+        ("DELETE FROM ro_fields WHERE id = 1".into(), "deleting"),
+        ("UPDATE ro_fields SET id = 0 WHERE id = 1".into(), "updating"),
+        (format!("{merge} DELETE"), "deleting"),
+        (format!("{merge} UPDATE SET id = 0"), "updating"),
+    ] {
+        let context = one.one(&format!("SELECT context FROM ro_fails('{sql}')"))?;
+        ensure!(context.starts_with(&format!("while {doing} tuple")), "{context}");
+    }
     Ok(())
 }
 

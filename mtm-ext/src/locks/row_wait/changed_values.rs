@@ -6,10 +6,11 @@
 use super::asked_indexes::Source;
 use super::new_rows;
 use super::{
-    Policy, Reader, Strength, callbacks, check_options, compat, hidden, lock_to_change, moved_rows,
+    Policy, Strength, callbacks, check_options, compat, hidden, lock_to_change, moved_rows,
     sets_no_key, with_reader, with_watched,
 };
-use crate::locks::shared_rows;
+use crate::locks::{shared_rows, taken_row};
+use crate::pg::callbacks::TakenRow;
 use crate::pg::parse::elements;
 use crate::pg::{catalog, xact};
 use core::ffi::c_int;
@@ -209,16 +210,18 @@ pub(super) unsafe fn lock(
         let had = merges_by_values(state, info).then(callbacks().rows_locked);
         // What foreign keys refer to may have been changed by a trigger, or be another one's that the statement sets back.
         // Other nodes first: behind the server's lock their holders could not commit.
+        let strength = if keeps_keys { Strength::NoKeyUpdate } else { Strength::Update };
         if let Some(had) = with_watched(plan, |watched| watched.put_off.take()).flatten() {
-            let strength = if keeps_keys { Strength::NoKeyUpdate } else { Strength::Update };
-            super::claim(plan, info, place, (strength, true), had);
+            super::claim(plan, info, place, (strength, strength, true), had);
+        } else if had.is_some() {
+            if !claim_merged(state, info, old, (strength, true)) {
+                return;
+            }
         } else if !keeps_keys {
             lock_as(Strength::Update);
-        } else if had.is_some() {
-            lock_as(Strength::NoKeyUpdate);
         }
         if !is_newest(plan, info, old, keeps_keys) {
-            // A MERGE locks the next version by the columns that it sets.
+            // Somebody has come in between, and a MERGE locks his version by the columns that it sets.
             if let Some(had) = had.filter(|_| keeps_keys) {
                 (callbacks().free_rows)(had);
                 lock_as(Strength::Update);
@@ -233,8 +236,7 @@ pub(super) unsafe fn lock(
     }
 }
 
-/// Asks for the row of a MERGE's action. If another version has come meanwhile, the server locks that by the columns that
-/// are set, and chooses anew.
+/// Asks for the row of a MERGE's action, which updates or else deletes it.
 ///
 /// # Safety
 /// The plan below `state` is watched, and has read the row from this table.
@@ -244,24 +246,62 @@ pub(super) unsafe fn lock_for_action(
     row: *mut pg_sys::TupleTableSlot,
     updates: bool,
 ) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let is_weak = updates && sets_no_key(state, info);
+        if updates && !is_weak && !is_sure_of_key(info, None) {
+            return super::lock_merged(state, info, row, updates);
+        }
+        let strength = if is_weak { Strength::NoKeyUpdate } else { Strength::Update };
+        claim_merged(state, info, row, (strength, updates));
+        if updates {
+            expect(state, info);
+        }
+    }
+}
+
+/// Locks the row of a MERGE so, and returns whether the action stands. If another version has come meanwhile, the server
+/// locks that by the columns that are set, and chooses anew.
+///
+/// # Safety
+/// As [`lock_for_action`].
+unsafe fn claim_merged(
+    state: *mut pg_sys::ModifyTableState,
+    info: *mut pg_sys::ResultRelInfo,
+    row: *mut pg_sys::TupleTableSlot,
+    (strength, updates): (Strength, bool),
+) -> bool {
     let had = (callbacks().rows_locked)();
     // SAFETY: the caller's promise; the slot knows the row's place.
     unsafe {
-        super::lock_merged(state, info, row, updates);
         let (plan, table) = ((*state).ps.lefttree, (*info).ri_RelationDesc);
-        // For triggers, and for a row without a key, the server's lock is taken as for this action.
-        let has_triggers = has_before_triggers(info) || has_before_delete_triggers(info);
-        let is_touched =
-            |one: &Reader| !one.table.is_keyless && one.may_be_replaced((*row).tts_tid);
-        if has_triggers || !with_reader(plan, table, is_touched) {
-            return;
+        // For a trigger the server's lock is taken as for this action.
+        let is_weak = sets_no_key(state, info) && (updates || !has_before_delete_triggers(info));
+        let newer = if is_weak { Strength::NoKeyUpdate } else { Strength::Update };
+        let place = (*row).tts_tid;
+        taken_row::note((*plan).state, TakenRow { table, place, strength: Strength::NoKeyUpdate });
+        super::claim(plan, info, (&raw mut (*row).tts_tid).into(), (strength, newer, updates), had);
+        // That of a row without a key is taken so already.
+        let is_replaced =
+            with_reader(plan, table, |one| !one.table.is_keyless && one.is_replaced(place));
+        if is_replaced {
+            (callbacks().only_hold_rows)(had, newer);
         }
-        let is_weak = sets_no_key(state, info);
-        if !is_newest(plan, info, row, updates && is_weak) {
-            let most = if is_weak { Strength::NoKeyUpdate } else { Strength::Update };
-            (callbacks().only_hold_rows)(had, most);
-        }
+        !is_replaced
     }
+}
+
+/// Whether the server is certain to lock a row as for a new key, if the statement seems to give it one. Otherwise it might
+/// not wait for those who refer to the row.
+///
+/// # Safety
+/// The table is open, and the change has just been made.
+pub(super) unsafe fn is_sure_of_key(
+    info: *mut pg_sys::ResultRelInfo,
+    change: Option<Change>,
+) -> bool {
+    // SAFETY: the caller's promise. For triggers the server goes by the columns that are set.
+    unsafe { has_before_triggers(info) || change.is_some_and(|change| change.sets_new_key()) }
 }
 
 /// Asks for a row that moves as for one that is deleted, and expects it in its new partition.
@@ -282,7 +322,11 @@ unsafe fn lock_moved(
             return;
         }
         let old = replaced_row(state, info);
-        super::lock_merged(state, info, old, false);
+        if !merges_by_values(state, info) {
+            super::lock_merged(state, info, old, false);
+        } else if !claim_merged(state, info, old, (Strength::Update, false)) {
+            return;
+        }
         // A trigger may keep a row where it is, for which no partition would be found.
         let may_stay = has_before_delete_triggers(info);
         if !may_stay && is_newest((*state).ps.lefttree, info, old, false) {
@@ -389,11 +433,11 @@ unsafe fn change_of(
             let keys = pg_sys::RelationGetIndexAttrBitmap(relation, KEY);
             let sources = key_sources(relation);
             // Who asks for a row without a key takes the server's lock, and cannot ask anew.
-            let asks_late = (*state).operation == CmdType::CMD_UPDATE
+            let can_ask_late = (*state).operation == CmdType::CMD_UPDATE
                 && !pg_sys::bms_equal(keys, sources)
                 && !has_before_triggers(info)
                 && catalog::key_index(relation) != pg_sys::InvalidOid;
-            Change { info, old, new, sources, late_keys: asks_late.then_some(keys) }
+            Change { info, old, new, keys, sources, can_ask_late }
         });
         pg_sys::MemoryContextSwitchTo(before);
         change
@@ -427,10 +471,12 @@ pub(super) struct Change {
     info: *mut pg_sys::ResultRelInfo,
     old: *mut pg_sys::TupleTableSlot,
     new: *mut pg_sys::TupleTableSlot,
+    /// The columns that foreign keys can refer to.
+    keys: *const pg_sys::Bitmapset,
     /// See [`key_sources`].
     sources: *const pg_sys::Bitmapset,
-    /// The keys alone, if some are generated and the row can be asked for when these are computed.
-    late_keys: Option<*const pg_sys::Bitmapset>,
+    /// Some keys are generated, and the row can be asked for when these are computed.
+    can_ask_late: bool,
 }
 
 /// What an UPDATE does to the row at this place, if it sets columns of a unique index.
@@ -491,10 +537,17 @@ impl Change {
     /// # Safety
     /// It has just been made.
     pub(super) unsafe fn asks_late(self) -> bool {
+        // SAFETY: the caller's promise.
+        self.can_ask_late && unsafe { !self.sets_new_key() && !self.keeps_keys() }
+    }
+
+    /// Whether the statement itself gives the row another key.
+    ///
+    /// # Safety
+    /// It has just been made.
+    unsafe fn sets_new_key(self) -> bool {
         // SAFETY: the caller's promise. So far the new row has the old one's generated values.
-        self.late_keys.is_some_and(|keys| unsafe {
-            are_stored_alike(keys, [self.old, self.new]) && !self.keeps_keys()
-        })
+        unsafe { !are_stored_alike(self.keys, [self.old, self.new]) }
     }
 
     /// Empties the slots, so that they keep no page.

@@ -53,6 +53,8 @@ pub(super) unsafe fn await_holder(
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Claim {
     pub(super) how: (Strength, Purpose),
+    /// How the server locks a newer version than the one that was read. Only a MERGE does that otherwise.
+    pub(super) newer: Strength,
     /// What the server would wait to do.
     pub(super) operation: XLTW_Oper::Type,
     /// How many rows were locked before it.
@@ -69,14 +71,12 @@ impl Claim {
         reader: &Reader,
         (place, mut name): (ItemPointerData, Row),
     ) -> Got {
-        let strength = self.how.0;
+        let (mut strength, purpose) = self.how;
         // SAFETY: the caller's promise.
         unsafe {
             let mut got = reader.lock((place, name), self.how, Policy::Wait);
             // Rows without a key have had their turn, and nobody could pass a key share.
-            // Whether an update changes a key is only known when the server has computed its row.
             if reader.table.is_keyless
-                || strength == Strength::Update && self.operation == XLTW_Oper::XLTW_Update
                 || strength == Strength::KeyShare
                 || !reader.may_be_replaced(place)
             {
@@ -90,21 +90,23 @@ impl Claim {
                     return Got::Needless;
                 }
                 let Some((newest, its_name)) = reader.committed(place) else { continue };
-                if its_name == name {
+                let needed =
+                    if row_lockers::is_same_place(newest, place) { self.how.0 } else { self.newer };
+                if its_name == name && needed <= strength {
                     // Those who have waited wake up together, and all but one would go on waiting in the server.
-                    has_waited = has_waited || reader.holder(newest, strength).is_some();
+                    has_waited = has_waited || reader.holder(newest, needed).is_some();
                     if !has_waited {
                         break;
                     }
-                    match self.stand_in_line(reader, newest, firm_us) {
+                    match self.stand_in_line(reader, (newest, needed), firm_us) {
                         Some(Turn::Missed) => continue,
                         Some(_) => break,
                         None => firm_us = FIRM_US,
                     }
                 }
                 (callbacks().free_rows)(self.had);
-                name = its_name;
-                got = reader.lock((place, name), self.how, Policy::Wait);
+                (name, strength) = (its_name, needed);
+                got = reader.lock((place, name), (strength, purpose), Policy::Wait);
             }
             got
         }
@@ -117,10 +119,10 @@ impl Claim {
     unsafe fn stand_in_line(
         self,
         reader: &Reader,
-        mut place: ItemPointerData,
+        (mut place, strength): (ItemPointerData, Strength),
         firm_us: u64,
     ) -> Option<Turn> {
-        let (table, strength) = (reader.relation, self.how.0);
+        let table = reader.relation;
         let mode = row_lockers::queue_lock(strength as pg_sys::LockTupleMode::Type);
         let mut is_queued = false;
         // SAFETY: the caller's promise. After an ERROR the server gives the place in the line back.

@@ -274,6 +274,20 @@ impl Reader {
         }
     }
 
+    /// Whether another transaction has committed a newer version than the one at this place, or has deleted the row.
+    ///
+    /// # Safety
+    /// As [`Self::name`].
+    pub(super) unsafe fn is_replaced(&self, place: ItemPointerData) -> bool {
+        // SAFETY: the caller's promise.
+        unsafe {
+            self.may_be_replaced(place)
+                && self
+                    .committed(place)
+                    .is_none_or(|(newest, _)| !row_lockers::is_same_place(newest, place))
+        }
+    }
+
     /// Another open transaction that keeps this one from locking the version at this place so.
     ///
     /// # Safety

@@ -58,11 +58,12 @@ fn a_grant_is_for_own_prefixes(a: &Arena) -> Result<()> {
         "TABLE seen",
         "SELECT as_text()",
         "SELECT parsed()",
+        &format!("CALL takes({call})"),
         &format!("DO $$ DECLARE at pg_lsn := {call}; BEGIN END $$"),
     ] {
         is_refused(&user, planned, "42939")?;
     }
-    for unplanned in [&format!("CALL takes({call})"), "SELECT 1::checked", "SELECT spelled()"] {
+    for unplanned in ["SELECT 1::checked", "SELECT spelled()"] {
         is_refused(&user, unplanned, "0A000")?;
     }
     let reader = a.on(1)?;

@@ -7,6 +7,7 @@ pub mod commit_record;
 pub mod events;
 pub mod foreign_data;
 pub mod group_record;
+mod held_cursors;
 pub mod lock_record;
 pub mod log_messages;
 pub mod notify;

@@ -1,6 +1,6 @@
 //! A client's statement that is a transaction of its own, kept so that it can be executed again (specs/adr/0314).
 
-use super::log_messages;
+use super::{held_cursors, log_messages};
 use crate::guc;
 use crate::locks::advisory;
 use crate::pg::held_answer::{self, Held};
@@ -37,7 +37,7 @@ thread_local! {
     static STATE: Cell<State> = const { Cell::new(State::Empty) };
     /// The transaction has prepared a built-in function that writes.
     static CALLS_WRITER: Cell<bool> = const { Cell::new(false) };
-    /// The session had a cursor when the statement that is kept began.
+    /// The session had a cursor WITH HOLD when the statement that is kept began.
     static HAD_CURSORS: Cell<bool> = const { Cell::new(false) };
     /// Where the next one is kept; null until one is.
     static MEMORY: Cell<pg_sys::MemoryContext> = const { Cell::new(ptr::null_mut()) };
@@ -50,20 +50,20 @@ thread_local! {
 pub(super) unsafe fn runs(plan: *const pg_sys::PlannedStmt) {
     // SAFETY: the caller's promise; the server's variables, and the portal that it is running.
     unsafe {
+        let is_utility = (*plan).commandType == pg_sys::CmdType::CMD_UTILITY;
+        if is_utility {
+            held_cursors::note((*plan).utilityStmt);
+        }
         match STATE.get() {
             State::Once => {}
-            _ if (*plan).commandType == pg_sys::CmdType::CMD_UTILITY
-                && lasts((*plan).utilityStmt) =>
-            {
-                not_again()
-            }
+            _ if is_utility && lasts((*plan).utilityStmt) => not_again(),
             // Another one before the same Sync.
             State::Kept(_) if held_answer::held() != Held::Rows && is_clients() => not_again(),
             State::Kept(_) => {}
             State::Empty if !is_clients() => {}
             State::Empty if may_be_repeated(plan) => {
                 STATE.set(State::Kept(copy(&*pg_sys::ActivePortal)));
-                HAD_CURSORS.set(has_cursors());
+                HAD_CURSORS.set(held_cursors::any());
                 held_answer::hold();
             }
             State::Empty => STATE.set(State::Once),
@@ -231,14 +231,8 @@ fn may_move_cursor(function: Oid) -> bool {
     (number >= pg_sys::FirstUnpinnedObjectId || number == pg_sys::F_CURSOR_TO_XML)
         && match STATE.get() {
             State::Kept(_) => HAD_CURSORS.get(),
-            _ => has_cursors(),
+            _ => held_cursors::any(),
         }
-}
-
-/// Before a client's statement has run, these have outlived their transactions.
-fn has_cursors() -> bool {
-    // SAFETY: a look at this process' portals.
-    unsafe { !pg_sys::ThereAreNoReadyPortals() }
 }
 
 /// It is a built-in one that writes.

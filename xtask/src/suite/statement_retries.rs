@@ -11,6 +11,7 @@ use std::time::Duration;
 checks!("statement_retries":
     the_client_gets_the_last_answer,
     what_must_not_be_done_twice,
+    a_held_cursor_makes_no_noise,
     several_in_one_pipeline,
     closed_before_the_sync,
     prepared_by_sql_and_bound_by_a_driver,
@@ -192,6 +193,19 @@ fn what_must_not_be_done_twice(a: &Arena) -> Result<()> {
         a.expect("SELECT sum(n), (SELECT count(*) FROM str_once_log) FROM str_once", logged)?;
     }
     Ok(())
+}
+
+/// And when it is closed, statements with triggers are repeated again.
+fn a_held_cursor_makes_no_noise(a: &Arena) -> Result<()> {
+    table(a, "str_quiet")?;
+    let (session, update) = (client(a)?, "UPDATE str_quiet SET n = n + 1 WHERE id = 1");
+    session.run("DECLARE held CURSOR WITH HOLD FOR SELECT")?;
+    session.run(update)?;
+    let notices = session.notices();
+    ensure!(notices.is_empty(), "{notices:?}");
+    session.run("CLOSE held")?;
+    loses(a, "str_quiet", "UPDATE str_quiet SET n = 10 WHERE id = 1", || session.run(update))??;
+    a.expect("SELECT n FROM str_quiet WHERE id = 1", "11")
 }
 
 /// Statements before one Sync are one transaction: to repeat one would lose the others.

@@ -79,11 +79,16 @@ unsafe extern "C-unwind" fn keep_whole(function: pg_sys::Oid) -> bool {
     calls
 }
 
+/// By whole words: a function that is kept whole for a column such as `advisory_level` would use no index.
 fn has_call(source: &str) -> bool {
-    // The last ones are for what shows sequences as they were defined, and how far they are.
-    ["setval", "advisory", "pg_notify", "emit_message", "pg_sequence", "schema.sequences"]
-        .iter()
-        .any(|name| source.contains(name))
+    source.split(|one: char| !one.is_ascii_alphanumeric() && one != '_').any(|word| match word {
+        "setval" | "pg_notify" | "pg_logical_emit_message" => true,
+        // These and `pg_sequence` show sequences as they were defined, and how far they are.
+        "sequences" => source.contains("information_schema"),
+        _ => ["pg_advisory_", "pg_try_advisory_", "pg_sequence"]
+            .iter()
+            .any(|start| word.starts_with(start)),
+    })
 }
 
 /// The same of a body that was parsed when the function was made.

@@ -17,6 +17,7 @@ checks!("advisory":
     a_release_wakes_who_waits,
     a_transactions_lock_ends_when_all_see_its_commit,
     in_functions_views_and_prepared_statements,
+    a_function_with_a_similar_word_is_inlined,
     calls_outside_of_queries,
     an_oid_as_the_key_gets_a_warning,
     timeouts_and_cancel_end_the_wait,
@@ -184,6 +185,17 @@ fn in_functions_views_and_prepared_statements(a: &Arena) -> Result<()> {
     ensure!(error.state == "42501", "{error}");
     one.run("ROLLBACK")?;
     one.run(&format!("DROP ROLE {role}")).map(drop)?;
+    Ok(())
+}
+
+fn a_function_with_a_similar_word_is_inlined(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE av_asset(id int PRIMARY KEY, advisory_level int, assetvalue int);
+         CREATE FUNCTION av_urgent(av_asset) RETURNS bool STABLE LANGUAGE sql AS 'SELECT $1.advisory_level > $1.assetvalue'",
+    )?;
+    let plan = a.ask(1, "EXPLAIN SELECT FROM av_asset WHERE av_urgent(av_asset)")?;
+    ensure!(plan.contains("advisory_level > assetvalue"), "{plan}");
     Ok(())
 }
 

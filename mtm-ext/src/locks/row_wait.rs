@@ -445,7 +445,12 @@ unsafe fn lock_changed(
             {
                 lock_to_change(plan, info.ri_RelationDesc, place, || strength, Policy::Wait);
             } else {
-                claim(plan, target, place, (strength, strength, updates), had);
+                claim(
+                    plan,
+                    info.ri_RelationDesc,
+                    place,
+                    turns::Claim::to_change(info, updates, strength, had),
+                );
             }
         }
         // Each row of a statement that counts none would have to be looked at afterwards.
@@ -462,24 +467,18 @@ unsafe fn lock_changed(
     }
 }
 
-/// Locks the row at this place, which a statement is to update or else to delete, or so a `newer` version of it. It `had`
-/// so many before.
+/// Locks the row at this place, and waits for this node's holders in the server's place.
 ///
 /// # Safety
 /// As [`row_at`]. Within [`whole_errors::pass`].
 unsafe fn claim(
     plan: *mut pg_sys::PlanState,
-    info: *mut pg_sys::ResultRelInfo,
+    relation: pg_sys::Relation,
     place: pg_sys::Datum,
-    (strength, newer, updates): (Strength, Strength, bool),
-    had: u32,
+    claim: turns::Claim,
 ) {
     // SAFETY: the caller's promise.
-    unsafe {
-        let operation = taker::operation(&*info, !updates);
-        let claim = turns::Claim { how: (strength, Purpose::Change), newer, operation, had };
-        lock_at(plan, (*info).ri_RelationDesc, place, |reader, row| claim.lock(reader, row));
-    }
+    unsafe { lock_at(plan, relation, place, |reader, row| claim.lock(reader, row)) };
 }
 
 /// The server has decided to update or delete this row, and waits on this node by itself.
@@ -543,16 +542,25 @@ unsafe fn lock_to_change(
 ) {
     // SAFETY: the caller's promise.
     unsafe {
-        let taken = TakenRow {
-            table: relation,
-            place: *place.cast_mut_ptr(),
-            strength: Strength::NoKeyUpdate,
-        };
-        taken_row::note((*plan).state, taken);
+        note_change(plan, relation, *place.cast_mut_ptr());
         lock_at(plan, relation, place, |reader, row| {
             reader.lock(row, (strength(), Purpose::Change), policy)
         });
     }
+}
+
+/// The server is about to change the row at this place, and may refuse that for its snapshot.
+///
+/// # Safety
+/// The plan runs.
+unsafe fn note_change(
+    plan: *mut pg_sys::PlanState,
+    table: pg_sys::Relation,
+    place: pg_sys::ItemPointerData,
+) {
+    // SAFETY: the caller's promise.
+    let query = unsafe { (*plan).state };
+    taken_row::note(query, TakenRow { table, place, strength: Strength::NoKeyUpdate });
 }
 
 /// Locks the row at this place, if it has a name. When a statement that changes rows has asked enough, it is its last one.

@@ -25,6 +25,8 @@ checks!("local_waits":
     who_goes_with_the_holder_passes_a_sleeper,
     and_who_stands_in_line_for_that_holder,
     a_row_is_locked_by_the_key_that_it_got_meanwhile,
+    who_waits_for_a_value_has_his_row,
+    a_row_that_is_met_twice_needs_no_wait,
 );
 
 fn a_join_locks_its_rows_one_after_the_other(a: &Arena) -> Result<()> {
@@ -354,6 +356,40 @@ fn a_row_is_locked_by_the_key_that_it_got_meanwhile(a: &Arena) -> Result<()> {
         waiter.run("COMMIT")?;
     }
     Ok(())
+}
+
+/// A session of his node would give it another key meanwhile, by which he has not asked for it.
+fn who_waits_for_a_value_has_his_row(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE lw_value(id int PRIMARY KEY, name text); CREATE UNIQUE INDEX ON lw_value(lower(name));
+         INSERT INTO lw_value VALUES (1, 'a')",
+    )?;
+    for sql in [
+        "UPDATE lw_value SET id = 5",
+        "UPDATE lw_value SET name = 'B'",
+        "MERGE INTO lw_value USING (SELECT) s ON true WHEN MATCHED THEN UPDATE SET id = 5",
+    ] {
+        let (holder, waiter, near) = (a.on(3)?, a.on(1)?, a.on(1)?);
+        holder.run("BEGIN; INSERT INTO lw_value VALUES (5, 'b')")?;
+        while_waits(a, 1, &waiter, &format!("BEGIN; {sql}; ROLLBACK"), || {
+            let looked = fails(&near, "TABLE lw_value FOR SHARE NOWAIT", "55P03");
+            holder.run("ROLLBACK")?;
+            looked.context(sql)
+        })??;
+    }
+    Ok(())
+}
+
+/// The first change has kept its keys, and the second one is not made.
+fn a_row_that_is_met_twice_needs_no_wait(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE lw_twice(id int PRIMARY KEY, u int UNIQUE); INSERT INTO lw_twice VALUES (1, 0)")?;
+    let (refers, changes) = (a.on(1)?, a.on(1)?);
+    refers.run("BEGIN; TABLE lw_twice FOR KEY SHARE")?;
+    changes.run("SET lock_timeout = '5s'")?;
+    changes.run("UPDATE lw_twice SET u = n FROM (VALUES (0), (5)) s(n)")?;
+    let merge = "MERGE INTO lw_twice USING (VALUES (1), (1)) s(n) ON id = n WHEN MATCHED THEN UPDATE SET u = u";
+    fails(&changes, merge, "21000")
 }
 
 fn a_generated_key_that_stays_needs_no_wait(a: &Arena) -> Result<()> {

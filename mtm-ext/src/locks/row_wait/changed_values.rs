@@ -5,12 +5,12 @@
 
 use super::asked_indexes::Source;
 use super::new_rows;
+use super::turns::Claim;
 use super::{
-    Policy, Strength, callbacks, check_options, compat, hidden, lock_to_change, moved_rows,
+    Policy, Reader, Strength, callbacks, check_options, compat, hidden, lock_to_change, moved_rows,
     sets_no_key, with_reader, with_watched,
 };
-use crate::locks::{shared_rows, taken_row};
-use crate::pg::callbacks::TakenRow;
+use crate::locks::shared_rows;
 use crate::pg::parse::elements;
 use crate::pg::{catalog, xact};
 use core::ffi::c_int;
@@ -39,28 +39,24 @@ pub(super) struct Updated {
     change: Option<Change>,
 }
 
-/// Whether a statement sets columns of one of the table's unique indexes or exclusion constraints.
+/// The columns that the table's unique indexes and exclusion constraints read, if a statement sets any of them.
 ///
 /// # Safety
 /// `state` is about to update a row of this table.
-unsafe fn sets_unique(
+unsafe fn unique_columns(
     state: *mut pg_sys::ModifyTableState,
     info: *mut pg_sys::ResultRelInfo,
-) -> bool {
+) -> Option<*const pg_sys::Bitmapset> {
     // SAFETY: the caller's promise; there are so many indexes.
     unsafe {
-        let estate = (*state).ps.state;
         new_rows::open_indexes(state, info);
-        let set = pg_sys::ExecGetAllUpdatedCols(info, estate);
-        (0..(*info).ri_NumIndices as usize).any(|at| {
-            let index = (*(*info).ri_IndexRelationInfo.add(at)).as_ref();
-            index.is_some_and(|index| {
-                (index.ii_Unique || !index.ii_ExclusionOps.is_null()) && {
-                    let read = read_by(index);
-                    pg_sys::bms_overlap(read, set) || pg_sys::bms_is_member(member(0), read)
-                }
-            })
-        })
+        let set = pg_sys::ExecGetAllUpdatedCols(info, (*state).ps.state);
+        let read = (0..(*info).ri_NumIndices as usize)
+            .filter_map(|at| (*(*info).ri_IndexRelationInfo.add(at)).as_ref())
+            .filter(|index| index.ii_Unique || !index.ii_ExclusionOps.is_null())
+            .fold(core::ptr::null_mut(), |all, index| pg_sys::bms_join(all, read_by(index)));
+        (pg_sys::bms_overlap(read, set) || pg_sys::bms_is_member(member(0), read))
+            .then_some(read.cast_const())
     }
 }
 
@@ -207,22 +203,25 @@ pub(super) unsafe fn lock(
         let keeps_keys =
             are_stored_alike(pg_sys::RelationGetIndexAttrBitmap(relation, KEY), [old, new]);
         let lock_as = |strength| lock_to_change(plan, relation, place, || strength, Policy::Wait);
-        let had = merges_by_values(state, info).then(callbacks().rows_locked);
+        let strength = if keeps_keys { Strength::NoKeyUpdate } else { Strength::Update };
+        let (is_merge, had) = (merges_by_values(state, info), (callbacks().rows_locked)());
         // What foreign keys refer to may have been changed by a trigger, or be another one's that the statement sets back.
         // Other nodes first: behind the server's lock their holders could not commit.
-        let strength = if keeps_keys { Strength::NoKeyUpdate } else { Strength::Update };
-        if let Some(had) = with_watched(plan, |watched| watched.put_off.take()).flatten() {
-            super::claim(plan, info, place, (strength, strength, true), had);
-        } else if had.is_some() {
-            if !claim_merged(state, info, old, (strength, true)) {
+        if let Some(before) = with_watched(plan, |watched| watched.put_off.take()).flatten() {
+            super::claim(plan, relation, place, Claim::to_change(&*info, true, strength, before));
+        } else if is_merge {
+            if !claim_merged(state, info, old, true, strength) {
                 return;
             }
-        } else if !keeps_keys {
+        } else if !keeps_keys && !with_reader(plan, relation, |one| one.is_outdated((*old).tts_tid))
+        {
             lock_as(Strength::Update);
         }
-        if !is_newest(plan, info, old, keeps_keys) {
+        let gets_values =
+            || change_of(plan, state, info).is_some_and(|one| !are_same(one.unique, [old, new]));
+        if !is_newest(plan, info, old, keeps_keys, gets_values) {
             // Somebody has come in between, and a MERGE locks his version by the columns that it sets.
-            if let Some(had) = had.filter(|_| keeps_keys) {
+            if is_merge && keeps_keys {
                 (callbacks().free_rows)(had);
                 lock_as(Strength::Update);
             }
@@ -253,7 +252,7 @@ pub(super) unsafe fn lock_for_action(
             return super::lock_merged(state, info, row, updates);
         }
         let strength = if is_weak { Strength::NoKeyUpdate } else { Strength::Update };
-        claim_merged(state, info, row, (strength, updates));
+        claim_merged(state, info, row, updates, strength);
         if updates {
             expect(state, info);
         }
@@ -269,25 +268,33 @@ unsafe fn claim_merged(
     state: *mut pg_sys::ModifyTableState,
     info: *mut pg_sys::ResultRelInfo,
     row: *mut pg_sys::TupleTableSlot,
-    (strength, updates): (Strength, bool),
+    updates: bool,
+    strength: Strength,
 ) -> bool {
     let had = (callbacks().rows_locked)();
     // SAFETY: the caller's promise; the slot knows the row's place.
     unsafe {
-        let (plan, table) = ((*state).ps.lefttree, (*info).ri_RelationDesc);
-        // For a trigger the server's lock is taken as for this action.
-        let is_weak = sets_no_key(state, info) && (updates || !has_before_delete_triggers(info));
-        let newer = if is_weak { Strength::NoKeyUpdate } else { Strength::Update };
-        let place = (*row).tts_tid;
-        taken_row::note((*plan).state, TakenRow { table, place, strength: Strength::NoKeyUpdate });
-        super::claim(plan, info, (&raw mut (*row).tts_tid).into(), (strength, newer, updates), had);
+        let (plan, table, place) =
+            ((*state).ps.lefttree, (*info).ri_RelationDesc, &raw mut (*row).tts_tid);
+        let newer = match sets_no_key(state, info) {
+            // For a trigger the server's lock is taken as for this action.
+            true if updates || !has_before_delete_triggers(info) => Strength::NoKeyUpdate,
+            _ => Strength::Update,
+        };
+        super::note_change(plan, table, *place);
+        super::claim(
+            plan,
+            table,
+            place.into(),
+            Claim { newer, ..Claim::to_change(&*info, updates, strength, had) },
+        );
         // That of a row without a key is taken so already.
-        let is_replaced =
-            with_reader(plan, table, |one| !one.table.is_keyless && one.is_replaced(place));
-        if is_replaced {
+        let is_outdated =
+            with_reader(plan, table, |one| !one.table.is_keyless && one.is_outdated(*place));
+        if is_outdated {
             (callbacks().only_hold_rows)(had, newer);
         }
-        !is_replaced
+        !is_outdated
     }
 }
 
@@ -324,12 +331,12 @@ unsafe fn lock_moved(
         let old = replaced_row(state, info);
         if !merges_by_values(state, info) {
             super::lock_merged(state, info, old, false);
-        } else if !claim_merged(state, info, old, (Strength::Update, false)) {
+        } else if !claim_merged(state, info, old, false, Strength::Update) {
             return;
         }
         // A trigger may keep a row where it is, for which no partition would be found.
         let may_stay = has_before_delete_triggers(info);
-        if !may_stay && is_newest((*state).ps.lefttree, info, old, false) {
+        if !may_stay && is_newest((*state).ps.lefttree, info, old, false, || true) {
             moved_rows::route(state, info, new, |row| new_rows::expect(state, row, Source::Moves));
         }
     }
@@ -367,6 +374,7 @@ unsafe fn is_newest(
     info: *mut pg_sys::ResultRelInfo,
     row: *mut pg_sys::TupleTableSlot,
     keeps_keys: bool,
+    gets_values: impl FnOnce() -> bool,
 ) -> bool {
     let mut dirty = xact::dirty_snapshot();
     // SAFETY: the caller's promise.
@@ -398,7 +406,11 @@ unsafe fn is_newest(
                 &mut pg_sys::TM_FailureData::default(),
             ) == pg_sys::TM_Result::TM_Ok
         };
-        let is_newest = is_there && (is_free || stays());
+        // While other nodes are asked for its values, a session of this one could give the row another name.
+        let is_contested =
+            |one: &Reader| (callbacks().is_contested)(one.table.name, Strength::Update);
+        let asks = || with_reader(plan, table, is_contested) && gets_values();
+        let is_newest = is_there && (is_free && !asks() || stays());
         pg_sys::ExecDropSingleTupleTableSlot(slot);
         is_newest
     }
@@ -407,7 +419,7 @@ unsafe fn is_newest(
 /// Room for the changes of a table's rows, if these may need values.
 ///
 /// # Safety
-/// As [`sets_unique`]; the plan is the one below `state`.
+/// As [`unique_columns`]; the plan is the one below `state`.
 unsafe fn change_of(
     plan: *mut pg_sys::PlanState,
     state: *mut pg_sys::ModifyTableState,
@@ -426,7 +438,7 @@ unsafe fn change_of(
     let change = unsafe {
         let (estate, relation) = ((*state).ps.state, (*info).ri_RelationDesc);
         let before = pg_sys::MemoryContextSwitchTo((*estate).es_query_cxt);
-        let change = sets_unique(state, info).then(|| {
+        let change = unique_columns(state, info).map(|unique| {
             let old = pg_sys::table_slot_create(relation, &raw mut (*estate).es_tupleTable);
             let ops = &raw const pg_sys::TTSOpsVirtual;
             let new = pg_sys::ExecInitExtraTupleSlot(estate, (*relation).rd_att, ops);
@@ -437,7 +449,7 @@ unsafe fn change_of(
                 && !pg_sys::bms_equal(keys, sources)
                 && !has_before_triggers(info)
                 && catalog::key_index(relation) != pg_sys::InvalidOid;
-            Change { info, old, new, keys, sources, can_ask_late }
+            Change { info, old, new, unique, keys, sources, can_ask_late }
         });
         pg_sys::MemoryContextSwitchTo(before);
         change
@@ -471,6 +483,8 @@ pub(super) struct Change {
     info: *mut pg_sys::ResultRelInfo,
     old: *mut pg_sys::TupleTableSlot,
     new: *mut pg_sys::TupleTableSlot,
+    /// See [`unique_columns`].
+    unique: *const pg_sys::Bitmapset,
     /// The columns that foreign keys can refer to.
     keys: *const pg_sys::Bitmapset,
     /// See [`key_sources`].

@@ -62,6 +62,21 @@ pub(super) struct Claim {
 }
 
 impl Claim {
+    /// For a row of this table that a statement `updates`, or else deletes.
+    ///
+    /// # Safety
+    /// The table is open.
+    pub(super) unsafe fn to_change(
+        table: &pg_sys::ResultRelInfo,
+        updates: bool,
+        strength: Strength,
+        had: u32,
+    ) -> Self {
+        // SAFETY: the caller's promise.
+        let operation = unsafe { super::taker::operation(table, !updates) };
+        Self { how: (strength, Purpose::Change), newer: strength, operation, had }
+    }
+
     /// Locks the row at this place, which has this name.
     ///
     /// # Safety

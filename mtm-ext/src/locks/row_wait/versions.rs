@@ -151,12 +151,11 @@ impl Reader {
         place
     }
 
-    /// Whether the server is going to pass this row by, or to refuse it: it is deleted, or has changed since the
-    /// transaction's snapshot. No function of a type is called.
+    /// Whether the version at this place is replaced or deleted: by a transaction that is committed, or by this one.
     ///
     /// # Safety
     /// As [`Self::name`].
-    pub(super) unsafe fn is_lost(&self, mut place: ItemPointerData, strength: Strength) -> bool {
+    pub(super) unsafe fn is_outdated(&self, mut place: ItemPointerData) -> bool {
         let mut dirty = xact::dirty_snapshot();
         // SAFETY: the caller's promise. The slot is emptied, so that it keeps no page.
         unsafe {
@@ -167,9 +166,21 @@ impl Reader {
                 self.slot,
             );
             pg_sys::ExecClearTuple(self.slot);
+            !is_there
+        }
+    }
+
+    /// Whether the server is going to pass this row by, or to refuse it: it is deleted, or has changed since the
+    /// transaction's snapshot. No function of a type is called.
+    ///
+    /// # Safety
+    /// As [`Self::name`].
+    pub(super) unsafe fn is_lost(&self, place: ItemPointerData, strength: Strength) -> bool {
+        // SAFETY: the caller's promise.
+        unsafe {
             let has_one_snapshot =
                 pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ.cast_signed();
-            !is_there
+            self.is_outdated(place)
                 && (has_one_snapshot && strength > Strength::KeyShare
                     || row_lockers::is_same_place(self.latest(place), place))
         }
@@ -270,21 +281,13 @@ impl Reader {
                     && (pg_sys::TransactionIdIsInProgress(xid)
                         || is_changed && pg_sys::TransactionIdDidCommit(xid))
             };
+            // A statement that meets what it has changed itself waits for nobody who refers to that.
+            let is_own_change = |xid, how| {
+                how > pg_sys::MultiXactStatus::MultiXactStatusForUpdate
+                    && pg_sys::TransactionIdIsCurrentTransactionId(xid)
+            };
             row_lockers::find(&header, counts).is_some()
-        }
-    }
-
-    /// Whether another transaction has committed a newer version than the one at this place, or has deleted the row.
-    ///
-    /// # Safety
-    /// As [`Self::name`].
-    pub(super) unsafe fn is_replaced(&self, place: ItemPointerData) -> bool {
-        // SAFETY: the caller's promise.
-        unsafe {
-            self.may_be_replaced(place)
-                && self
-                    .committed(place)
-                    .is_none_or(|(newest, _)| !row_lockers::is_same_place(newest, place))
+                && row_lockers::find(&header, is_own_change).is_none()
         }
     }
 

@@ -89,7 +89,7 @@ pub(crate) fn allowed(function: Oid) {
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
             "cannot call pg_logical_emit_message() in this place",
-            "Its prefix is checked only in queries, and not in constraints or in arguments of CALL and EXECUTE.",
+            "Its prefix is checked only in queries and in CALL, and not in constraints or in arguments of EXECUTE.",
             "Call it in a SELECT, or in a function in PL/pgSQL.",
         );
     }

@@ -172,7 +172,7 @@ unsafe fn complete(open: &Open, slot: *mut pg_sys::TupleTableSlot, command: pg_s
     }
 }
 
-/// While this exists, the server sees one of a table's open indexes at a time. It does not say in which one it waits.
+/// While this exists, the server sees only some of a table's open indexes. It does not say in which one it waits.
 struct OneByOne {
     table: *mut pg_sys::ResultRelInfo,
     count: usize,
@@ -219,8 +219,12 @@ unsafe fn index_entries(
     unsafe {
         let Open { relinfo, estate, tolerant, .. } = *open;
         let (all, mut doubtful) = (OneByOne::new(relinfo), core::ptr::null_mut());
-        for at in 0..all.count {
-            all.show(at, 1);
+        let never_waits = |at: &usize| {
+            let index = &*(**all.indexes.add(*at)).rd_index;
+            !index.indisunique && !index.indisexclusion
+        };
+        for at in (0..all.count).filter(|at| *at == 0 || !never_waits(at)) {
+            all.show(at, 1 + (at + 1..all.count).take_while(never_waits).count());
             wanted.enter((**all.indexes.add(at)).rd_id);
             let its = compat::insert_index_entries(relinfo, slot, estate, update, tolerant);
             if !its.is_null() {

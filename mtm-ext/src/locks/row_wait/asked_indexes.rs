@@ -82,10 +82,11 @@ pub(super) unsafe fn has_asked_index(state: *mut pg_sys::ModifyTableState) -> bo
 /// # Safety
 /// The statement runs.
 pub(super) unsafe fn partition_has_asked_index(state: *mut pg_sys::ModifyTableState) -> bool {
-    let mut meets = false;
     // SAFETY: the caller's promise: its table is open, and so are the others while they are looked at.
     unsafe {
-        for partition in tables_of((*named(state)).ri_RelationDesc) {
+        // The first one is the table itself.
+        tables_of((*named(state)).ri_RelationDesc).into_iter().skip(1).any(|partition| {
+            let mut meets = false;
             with_relation(partition, |table| {
                 for index in oids(pg_sys::RelationGetIndexList(table)) {
                     with_relation(index, |index| {
@@ -93,9 +94,9 @@ pub(super) unsafe fn partition_has_asked_index(state: *mut pg_sys::ModifyTableSt
                     });
                 }
             });
-        }
+            meets
+        })
     }
-    meets
 }
 
 /// # Safety

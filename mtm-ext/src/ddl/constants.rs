@@ -59,22 +59,6 @@ fn constants(tree: &str) -> impl Iterator<Item = &str> {
     starts.filter_map(|at| tree[at..].split_inclusive('}').next())
 }
 
-/// The catalog of the objects that values of a type stand for.
-fn catalog_of(of: Oid) -> Option<Oid> {
-    Some(match of {
-        pg_sys::REGCLASSOID => pg_sys::RelationRelationId,
-        pg_sys::REGTYPEOID => pg_sys::TypeRelationId,
-        pg_sys::REGPROCOID | pg_sys::REGPROCEDUREOID => pg_sys::ProcedureRelationId,
-        pg_sys::REGOPEROID | pg_sys::REGOPERATOROID => pg_sys::OperatorRelationId,
-        pg_sys::REGCOLLATIONOID => pg_sys::CollationRelationId,
-        pg_sys::REGNAMESPACEOID => pg_sys::NamespaceRelationId,
-        pg_sys::REGROLEOID => pg_sys::AuthIdRelationId,
-        pg_sys::REGCONFIGOID => Oid::from_u32(3602),
-        pg_sys::REGDICTIONARYOID => Oid::from_u32(3600),
-        _ => return None,
-    })
-}
-
 /// Adds those that one constant names.
 ///
 /// # Safety
@@ -96,7 +80,7 @@ unsafe fn collect(of: Oid, value: Datum, all: &mut Vec<Object>) {
     unsafe {
         pg_sys::check_stack_depth();
         let of = pg_sys::getBaseType(of);
-        if let Some(class) = catalog_of(of) {
+        if let Some(class) = rows::catalog_named_by(of) {
             all.push((class, as_oid(value)));
         } else if of == pg_sys::ACLITEMOID {
             all.extend(

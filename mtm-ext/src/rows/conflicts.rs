@@ -148,10 +148,9 @@ unsafe fn agrees(index: Oid, key: &[i16]) -> bool {
     unsafe {
         let index = pg_sys::index_open(index, lock);
         let form = &*(*index).rd_index;
-        let n = usize::from(form.indnkeyatts.unsigned_abs());
-        let mut columns = form.indkey.values.as_slice(n).to_vec();
+        let mut columns = catalog::key_numbers(form).to_vec();
         columns.sort_unstable();
-        let plain = (0..n).all(|i| {
+        let plain = (0..columns.len()).all(|i| {
             let collation = *(*index).rd_indcollation.add(i);
             types::is_built_in(*(*index).rd_opfamily.add(i))
                 && (collation == pg_sys::InvalidOid

@@ -12,7 +12,7 @@ use pgrx::pg_sys;
 use super::exact_text::distinct_text;
 use super::target::{self, Target};
 use super::{keyless_scan, types};
-use crate::pg::catalog::key_index;
+use crate::pg::catalog::{key_index, key_numbers};
 use crate::pg::row_lockers;
 use crate::pg::{compat, xact};
 
@@ -162,10 +162,9 @@ impl IndexFinder {
     ) -> Self {
         // SAFETY: an open index has rd_index, and one operator class and family for each column.
         unsafe {
-            let form = (*index).rd_index;
-            let count = usize::from((*form).indnkeyatts as u16);
+            let attnums = key_numbers((*index).rd_index);
+            let count = attnums.len();
             let mut dirty = Box::new(xact::dirty_snapshot());
-            let attnums = (*form).indkey.values.as_slice(count);
             let (mut keys, mut columns) = (Vec::with_capacity(count), Vec::with_capacity(count));
             for (i, attnum) in attnums.iter().enumerate() {
                 if *attnum <= 0 || !wanted((*attnum - 1) as usize) {
@@ -351,8 +350,7 @@ unsafe fn useful_index(rel: pg_sys::Relation, lock: i32, target: &Target) -> Opt
             let oid = (*(*indexes).elements.add(i)).oid_value;
             let index = pg_sys::index_open(oid, lock);
             let form = (*index).rd_index;
-            let count = usize::from((*form).indnkeyatts as u16);
-            let columns = (*form).indkey.values.as_slice(count);
+            let columns = key_numbers(form);
             let usable = |attnum: &&i16| **attnum > 0 && sent((**attnum - 1) as usize);
             let value = ((*form).indisunique, columns.iter().filter(usable).count());
             if (*form).indisvalid

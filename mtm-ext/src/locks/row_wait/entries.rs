@@ -4,7 +4,7 @@
 
 use super::row_names::{Table, hidden};
 use crate::pg::callbacks::{Got, Policy, callbacks};
-use crate::pg::{compat, lockwait, memory, proc, xact};
+use crate::pg::{compat, lockwait, memory, proc, row_lockers, xact};
 use mtm_node::lock_manager::{Purpose, Row, Span, Strength};
 use pgrx::pg_sys::{self, Datum, ItemPointerData, Oid};
 
@@ -130,9 +130,9 @@ impl Entry<'_> {
                 let mut met = None;
                 let forward = pg_sys::ScanDirection::ForwardScanDirection;
                 while met.is_none() && pg_sys::index_getnext_slot(scan, forward, slot) {
-                    let is_old = self.replaces.is_some_and(|mut old| {
-                        pg_sys::ItemPointerEquals(&raw mut old, &raw mut (*slot).tts_tid)
-                    });
+                    let is_old = self
+                        .replaces
+                        .is_some_and(|old| row_lockers::is_same_place(old, (*slot).tts_tid));
                     if !is_old && (!(*scan).xs_recheck || self.is_met_by(slot, &mut keys)) {
                         let mut writers = [(*snapshot).xmin, (*snapshot).xmax].into_iter();
                         let writer = writers.find(|one| *one != pg_sys::InvalidTransactionId);

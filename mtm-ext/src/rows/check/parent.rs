@@ -7,7 +7,7 @@
 
 use crate::pg::callbacks::callbacks;
 use crate::pg::rights::{self, User};
-use crate::pg::{sys, xact};
+use crate::pg::{catalog, sys, xact};
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, Oid};
 
@@ -246,9 +246,7 @@ impl Shape {
         // SAFETY: the index of a foreign key is a unique one on exactly its columns.
         unsafe {
             let index = pg_sys::index_open(key.index, pg_sys::AccessShareLock as i32);
-            let form = (*index).rd_index;
-            let count = usize::from((*form).indnkeyatts as u16);
-            let attnums = (*form).indkey.values.as_slice(count);
+            let attnums = catalog::key_numbers((*index).rd_index);
             let columns = attnums.iter().enumerate().map(|(i, attnum)| {
                 let value = key.parent_columns.iter().position(|at| at == attnum)?;
                 let class = *(*index).rd_opcintype.add(i);

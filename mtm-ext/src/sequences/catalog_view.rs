@@ -197,7 +197,12 @@ unsafe fn shown(read: Checked) -> Option<*mut pg_sys::Query> {
         }
         // A session may only look like a dump, and keep its plan. The first version of the extension lacks the function.
         let (ours, role) = (our_sequence_data(), rights::User::current().role());
-        let text = if ours == pg_sys::InvalidOid || !rights::may_call(role, ours) {
+        let is_refused =
+            |function| function != pg_sys::InvalidOid && !rights::may_call(role, function);
+        let text = if ours == pg_sys::InvalidOid
+            || is_refused(ours)
+            || is_refused(compat::SEQUENCE_DATA)
+        {
             let Position { last, called } = pg_dump::position(relation)?;
             format!("SELECT '{last}'::bigint, 0::bigint, {called}")
         } else {

@@ -5,8 +5,8 @@ use super::checks;
 use super::no_more_rights::{role, session_of};
 use super::row_waits::{table, while_waits};
 use crate::cluster::Kind;
-use crate::session::Session;
-use anyhow::{Result, ensure};
+use crate::session::{Session, SqlError};
+use anyhow::{Context, Result, ensure};
 
 checks!("outdated_rows":
     the_error_names_row_node_and_application,
@@ -34,7 +34,13 @@ fn detail(loser: &Session, loses: &str, winner: &Session, wins: &str) -> Result<
     winner.run(wins)?;
     let error = loser.refused(loses)?;
     loser.run("ROLLBACK")?;
-    ensure!(error.state == "40001", "{loses}: {error}");
+    said_by(Some(error), loses)
+}
+
+/// The DETAIL of the 40001 with which a statement has to have ended.
+fn said_by(error: Option<SqlError>, sql: &str) -> Result<String> {
+    let error = error.with_context(|| format!("{sql} was not refused"))?;
+    ensure!(error.state == "40001", "{sql}: {error}");
     Ok(error.detail)
 }
 
@@ -96,7 +102,7 @@ fn also_after_a_wait(a: &Arena) -> Result<()> {
     loser.run(BEGIN)?;
     winner.run(&format!("BEGIN; {updates}"))?;
     let ended = while_waits(a, 1, &loser, updates, || Ok(winner.run("COMMIT").map(drop)?))?;
-    let said = ended.err().map(|error| error.detail).unwrap_or_default();
+    let said = said_by(ended.err(), updates)?;
     expect(a, &said, &blames("The row (id)=(7)", "or_waits", 2), updates)
 }
 
@@ -115,7 +121,7 @@ fn also_for_a_row_that_has_moved(a: &Arena) -> Result<()> {
     loser.run("BEGIN")?;
     winner.run("BEGIN; UPDATE or_moved SET id = 17")?;
     let ended = while_waits(a, 1, &loser, deletes, || Ok(winner.run("COMMIT").map(drop)?))?;
-    let said = ended.err().map(|error| error.detail).unwrap_or_default();
+    let said = said_by(ended.err(), deletes)?;
     expect(a, &said, &blames("The row (id)=(7)", "or_low", 2), deletes)
 }
 
@@ -190,7 +196,12 @@ fn nor_a_writer_who_is_not_in_the_way(a: &Arena) -> Result<()> {
     a.run(2, "UPDATE or_chain SET v = 1; UPDATE or_chain SET v = 2")?;
     billing(a, 3)?.run("DELETE FROM or_chain")?;
     let loses = "SELECT FROM or_chain WHERE id = 7 FOR KEY SHARE";
-    expect(a, &loser.refused(loses)?.detail, &blames("The row (id)=(7)", "or_chain", 3), loses)
+    expect(
+        a,
+        &said_by(loser.run(loses).err(), loses)?,
+        &blames("The row (id)=(7)", "or_chain", 3),
+        loses,
+    )
 }
 
 /// Each row has a writer of its own, and these commit at the same time.
@@ -216,7 +227,7 @@ fn also_when_commits_are_grouped(a: &Arena) -> Result<()> {
     {
         loser.run("SAVEPOINT s")?;
         let wanted = blames(&format!("The row (id)=({id})"), "or_groups", 1);
-        expect(a, &loser.refused(&updates(id))?.detail, &wanted, "a loser")?;
+        expect(a, &said_by(loser.run(&updates(id)).err(), "a loser")?, &wanted, "a loser")?;
         loser.run("ROLLBACK TO s")?;
     }
     Ok(())

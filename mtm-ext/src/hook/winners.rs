@@ -15,20 +15,20 @@ pub fn of(number: u32) -> Option<(NodeId, String)> {
         state.asks_whose(gid);
         Some((gid, state.recent.application_of(gid)))
     })?;
-    if !shmem::other_members().contains(gid.origin) {
+    if !shmem::other_members().contains(gid.origin) || !cluster::is_linked(gid.origin) {
         return Some((gid.origin, own));
     }
     dmq::send_wire(NodeSet::only(gid.origin), &Wire::Whose(gid));
     Some((gid.origin, await_application(PATIENCE_US)))
 }
 
-/// What its origin answers, which was asked; empty if that takes longer than so many microseconds.
+/// What its origin answers, which was asked; empty if that takes longer than so many microseconds, or is canceled.
 pub(super) fn await_application(patience_us: u64) -> String {
     let start = proc::now();
     loop {
         let said = shmem::node(|state| state.applications[proc::my_procno() as usize].winner);
         let left = patience_us.saturating_sub(proc::now().since(start));
-        if said.is_some() || left == 0 || !cluster::writes(Protocol::THIRD) {
+        if said.is_some() || left == 0 || proc::interrupted() || !cluster::writes(Protocol::THIRD) {
             return said.map(|name| name.as_str().to_owned()).unwrap_or_default();
         }
         proc::wait(None, Some(left));

@@ -99,9 +99,7 @@ unsafe extern "C-unwind" fn raised(taken: *mut c_void) {
         // That is the text before its translation.
         let message = String::from_utf8_lossy(&bytes(error.message_id)).into_owned();
         if error.detail.is_null() && message.contains("due to concurrent") {
-            xact::hold_interrupts();
-            let detail = (callbacks().explain_outdated)(row);
-            xact::resume_interrupts();
+            let detail = xact::without_interrupts(|| (callbacks().explain_outdated)(row));
             if let Some(detail) = detail {
                 pg_sys::errdetail_internal(c"%s".as_ptr(), c_text(detail.as_bytes()).as_ptr());
             }

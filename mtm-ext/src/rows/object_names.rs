@@ -49,7 +49,11 @@ pub(crate) fn types_within(outer: Oid) -> Vec<Oid> {
     unsafe {
         let columns = |of: Oid| {
             let relation = pg_sys::get_typ_typrelid(of);
-            (1..).map_while(|number| type_of(relation, number)).collect()
+            // One that is dropped has no type.
+            (1..)
+                .map_while(|number| type_of(relation, number))
+                .filter(|of| *of != pg_sys::InvalidOid)
+                .collect()
         };
         nested_types::within(outer, columns)
     }

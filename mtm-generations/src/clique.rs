@@ -100,7 +100,7 @@ mod tests {
                 continue;
             }
             let differ = set.bits() ^ best.bits();
-            let lowest = differ & differ.wrapping_neg();
+            let lowest = differ.isolate_lowest_one();
             if worth(set) > worth(best) || set.bits() & lowest != 0 {
                 best = set;
             }

@@ -137,7 +137,7 @@ pub fn copy_dependencies(target: &Path) -> Result<()> {
     if to.exists() || !from.exists() {
         return Ok(());
     }
-    let lock = std::fs::File::create(from.join(".cargo-lock"))?;
+    let lock = std::fs::File::create(from.join(".cargo-build-lock"))?;
     lock.lock().context("cannot wait for cargo")?;
     if to.exists() {
         return Ok(());
@@ -146,10 +146,10 @@ pub fn copy_dependencies(target: &Path) -> Result<()> {
     let _ = std::fs::remove_dir_all(&new);
     std::fs::create_dir_all(&new).with_context(|| format!("cannot create {}", new.display()))?;
     let mut copy = Command::new("cp");
-    copy.arg("-a").args([".fingerprint", "build", "deps"].map(|part| from.join(part))).arg(&new);
+    copy.arg("-a").arg(from.join("build")).arg(&new);
     succeed(copy, "cp")?;
     // For our own crates cargo goes by the times of files: it would take them for those of an older commit.
-    for entry in std::fs::read_dir(new.join(".fingerprint"))? {
+    for entry in std::fs::read_dir(new.join("build"))? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with("mtm") {
             std::fs::remove_dir_all(entry.path())?;

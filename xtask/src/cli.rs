@@ -136,7 +136,6 @@ pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
 }
 
 /// Reads the command line, does what it says, and turns an error into a message and exit code 1.
-#[must_use]
 pub fn main() -> ExitCode {
     let line = Line::parse();
     if let Some(version) = line.pg {

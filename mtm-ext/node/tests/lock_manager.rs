@@ -964,7 +964,7 @@ fn nobody_waits_for_a_node_that_is_gone() {
                 world.turn(1, at);
                 world.turn(2, at);
             }
-            let arrived: Vec<_> = world.messages.drain(..).collect();
+            let arrived = std::mem::take(&mut world.messages);
             for (_, from, to, message) in arrived {
                 world.deliver(from, to.index(), message);
             }

@@ -125,7 +125,7 @@ fn column_of(sequence: Oid) -> Option<Vec<u8>> {
     let (mut table, mut number) = (pg_sys::InvalidOid, 0);
     // SAFETY: catalog look-ups inside a transaction, with pointers to our variables; the name is a copy.
     let column = unsafe {
-        let is_owned = [b'a', b'i'].into_iter().any(|how| {
+        let is_owned = b"ai".iter().any(|&how| {
             pg_sys::sequenceIsOwned(sequence, how as _, &raw mut table, &raw mut number)
         });
         let number = i16::try_from(number).ok().filter(|number| is_owned && *number > 0)?;

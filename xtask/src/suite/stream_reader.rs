@@ -302,8 +302,8 @@ fn take(message: StreamMessage<'_>, pieces: &mut Event, events: &mut Vec<Event>)
 fn unhex(text: &str) -> Result<Vec<u8>> {
     let digits = text.strip_prefix("\\x").context("not a bytea")?.as_bytes();
     let digit = |d: u8| (d as char).to_digit(16).context("not a hex digit");
-    let pair = |pair: &[u8]| Ok((digit(pair[0])? * 16 + digit(pair[1])?) as u8);
-    digits.chunks_exact(2).map(pair).collect()
+    let pair = |&[high, low]: &[u8; 2]| Ok((digit(high)? * 16 + digit(low)?) as u8);
+    digits.as_chunks().0.iter().map(pair).collect()
 }
 
 /// A process that reads a slot as peers do.

@@ -118,7 +118,6 @@ impl Node<'_> {
                 let step = peer.decided(decree);
                 self.peer_step(gid, step, false, out);
             }
-            #[expect(clippy::collapsible_match, reason = "a guard may not change the entry")]
             Some(Entry { role: Role::Own(own), .. }) => {
                 // Given up here, settled by others. A commit comes back through recovery.
                 if decree == Decree::Abort && own.settled_abort() {

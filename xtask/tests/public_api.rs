@@ -162,7 +162,7 @@ impl Surface {
 
     fn implementation(&mut self, module: &str, i: &syn::ItemImpl) {
         let (of, generics) = (text(&i.self_ty), text(&i.generics));
-        if let Some((_, of_trait, _)) = &i.trait_ {
+        if let Some((of_trait, _)) = &i.trait_ {
             self.say(module, &format!("impl{generics} {} for {of}", text(of_trait)));
             return;
         }

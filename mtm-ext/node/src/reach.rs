@@ -96,7 +96,7 @@ pub struct Condition {
     /// Counted from 1.
     pub column: i16,
     /// As in [`Reach::add_row`].
-    pub values: SmallVec<[u64; 2]>,
+    pub values: SmallVec<u64, 2>,
 }
 
 /// The rows that a query reads. Whatever they are, it meets [`Reach::ALL`].

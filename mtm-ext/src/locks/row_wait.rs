@@ -81,7 +81,7 @@ struct Watched {
     /// How many new rows had no value to ask for.
     unasked: u32,
     /// What was asked for the last row, while the server may yet pass it by.
-    offered: SmallVec<[Offered; 2]>,
+    offered: SmallVec<Offered, 2>,
     /// The last row is yet to be asked for, with its generated keys. So many were locked before it.
     put_off: Option<u32>,
     /// Nobody is asked for further rows.

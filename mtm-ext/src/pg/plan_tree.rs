@@ -31,7 +31,7 @@ pub(crate) unsafe fn all(
 pub(crate) unsafe fn nodes(
     tops: impl Iterator<Item = *mut pg_sys::Plan>,
 ) -> impl Iterator<Item = *mut pg_sys::Plan> {
-    let mut open: SmallVec<[_; 8]> = tops.collect();
+    let mut open: SmallVec<_, 8> = tops.collect();
     // SAFETY: the caller's promise; the tags say what the nodes are.
     core::iter::from_fn(move || unsafe {
         let plan = core::iter::from_fn(|| open.pop()).find(|plan| !plan.is_null())?;

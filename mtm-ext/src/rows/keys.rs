@@ -10,7 +10,7 @@ use pgrx::pg_sys::{self, Datum, IndexAttrBitmapKind, Oid};
 use smallvec::SmallVec;
 
 /// Columns of a table, counted from 1.
-pub(super) type Columns = SmallVec<[i16; 8]>;
+pub(super) type Columns = SmallVec<i16, 8>;
 
 /// Those that have keys.
 ///

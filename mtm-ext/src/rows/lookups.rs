@@ -6,7 +6,7 @@ use crate::pg::parse::{cells, elements, tag};
 use crate::pg::plan_tree;
 use mtm_node::reach::{Condition, Reach, Reads};
 use pgrx::pg_sys::{self, CmdType, Datum, NodeTag, Oid};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// A longer list of values would seem to meet most transactions.
 const MOST_VALUES: usize = 100;
@@ -70,7 +70,7 @@ pub(crate) unsafe fn read_by(query: &pg_sys::QueryDesc, mut later: Option<&mut P
             return named_by(statement);
         }
         // Each entry has one scan at most. Those that are left in the end may be read in any way.
-        let mut left: SmallVec<[Option<u32>; 4]> =
+        let mut left: SmallVec<Option<u32>, 4> =
             cells(statement.rtable).map(|cell| users_table(&*cell.ptr_value.cast())).collect();
         let mut reads = Reads::NO_ROWS;
         for plan in plan_tree::all(statement) {
@@ -304,7 +304,7 @@ pub(crate) unsafe fn wanted_now(
         let attribute = &types::attributes(table.rd_att)[usize::try_from(column - 1).ok()?];
         let values = match key.sk_flags.cast_unsigned() {
             _ if !keys::has_numbers(attribute.atttypid) => return None,
-            0 => smallvec![keys::number(key.sk_subtype, key.sk_argument)?],
+            0 => [keys::number(key.sk_subtype, key.sk_argument)?].into(),
             pg_sys::SK_ISNULL => SmallVec::new(),
             pg_sys::SK_SEARCHARRAY => numbers_in(key.sk_argument)?,
             _ => return None,
@@ -360,7 +360,7 @@ unsafe fn condition(node: *mut pg_sys::Node, given: pg_sys::ParamListInfo) -> Op
         }
         [(one, other), (other, one)].into_iter().find_map(|(left, right)| {
             let column = column(left)?;
-            Some(Condition { column, values: smallvec![number(right, given)?] })
+            Some(Condition { column, values: [number(right, given)?].into() })
         })
     }
 }
@@ -419,7 +419,7 @@ unsafe fn number(node: *mut pg_sys::Node, given: pg_sys::ParamListInfo) -> Optio
 unsafe fn numbers(
     node: *mut pg_sys::Node,
     given: pg_sys::ParamListInfo,
-) -> Option<SmallVec<[u64; 2]>> {
+) -> Option<SmallVec<u64, 2>> {
     // SAFETY: the caller's promise; the tag says what it is.
     unsafe {
         if tag(node) != NodeTag::T_ArrayExpr {
@@ -432,7 +432,7 @@ unsafe fn numbers(
 
 /// # Safety
 /// An array.
-unsafe fn numbers_in(stored: Datum) -> Option<SmallVec<[u64; 2]>> {
+unsafe fn numbers_in(stored: Datum) -> Option<SmallVec<u64, 2>> {
     // SAFETY: the caller's promise. It is read in its flat form, which may be a copy.
     unsafe {
         let stored = stored.cast_mut_ptr();
@@ -452,8 +452,8 @@ unsafe fn numbers_in(stored: Datum) -> Option<SmallVec<[u64; 2]>> {
 }
 
 /// All, if each is known and they are [`MOST_VALUES`] at most.
-fn few(numbers: impl Iterator<Item = Option<u64>>) -> Option<SmallVec<[u64; 2]>> {
-    let all: Option<SmallVec<_>> = numbers.take(MOST_VALUES + 1).collect();
+fn few(numbers: impl Iterator<Item = Option<u64>>) -> Option<SmallVec<u64, 2>> {
+    let all: Option<SmallVec<_, 2>> = numbers.take(MOST_VALUES + 1).collect();
     all.filter(|all| all.len() <= MOST_VALUES)
 }
 

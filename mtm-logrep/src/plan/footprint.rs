@@ -336,7 +336,7 @@ enum Found {
 
 /// The hash of the columns that have a place, in the order of their places.
 fn hash_of(row: Tuple<'_>, place: impl Fn(usize) -> Option<usize>) -> Found {
-    let mut values: SmallVec<[(usize, &[u8]); 4]> = SmallVec::new();
+    let mut values: SmallVec<(usize, &[u8]), 4> = SmallVec::new();
     let mut null = false;
     for (i, value) in row.values().enumerate() {
         let Some(place) = place(i) else { continue };

@@ -316,7 +316,7 @@ impl<'a> Node<'a> {
         let keeps = |e: &Entry| matches!(e.role, Role::Peer(p) if refused && p.state() == ParticipantState::Refused);
         let gone =
             |(gid, e): &(&Gid, &Entry)| gid.generation < num && e.is_only_applying() && !keeps(e);
-        let gone: smallvec::SmallVec<[Gid; 32]> =
+        let gone: smallvec::SmallVec<Gid, 32> =
             self.table.iter().filter(gone).map(|(gid, _)| *gid).collect();
         for gid in gone {
             self.lose(&gid);
@@ -345,7 +345,7 @@ impl<'a> Node<'a> {
         if self.planted(Bug::SwitchKeep) {
             return;
         }
-        let gids: smallvec::SmallVec<[Gid; 32]> = self
+        let gids: smallvec::SmallVec<Gid, 32> = self
             .table
             .iter()
             .filter(

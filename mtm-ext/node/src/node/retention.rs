@@ -325,7 +325,7 @@ impl Node<'_> {
         self.count_stragglers();
     }
 
-    fn remove_finished(&mut self, gone: smallvec::SmallVec<[Gid; 32]>, out: &mut Outbox<Effect>) {
+    fn remove_finished(&mut self, gone: smallvec::SmallVec<Gid, 32>, out: &mut Outbox<Effect>) {
         for gid in gone {
             let applying = self.table.get_mut(&gid).is_some_and(|e| e.is_only_applying());
             self.table.remove(&gid);
@@ -358,7 +358,7 @@ impl Node<'_> {
         let gone = gone.collect();
         self.remove_finished(gone, out);
         let passed = self.table.iter().filter(|(_, e)| e.passed).map(|(gid, _)| *gid);
-        for gid in passed.collect::<smallvec::SmallVec<[Gid; 32]>>() {
+        for gid in passed.collect::<smallvec::SmallVec<Gid, 32>>() {
             if let Some(entry) = self.table.get_mut(&gid) {
                 entry.passed = false;
             }

@@ -12,7 +12,7 @@ impl Node<'_> {
         if self.core.next_retry.is_none_or(|at| now < at) || self.core.membership.is_fenced() {
             return;
         }
-        let open: smallvec::SmallVec<[(Gid, Instant); 32]> = self
+        let open: smallvec::SmallVec<(Gid, Instant), 32> = self
             .table
             .iter()
             .filter(|(_, e)| e.is_open())

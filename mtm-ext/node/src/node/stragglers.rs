@@ -139,7 +139,7 @@ impl Node<'_> {
             let behind = says(gid)?;
             (entry.behind_at.contains(from) != behind).then_some((*gid, behind))
         };
-        let news: smallvec::SmallVec<[(Gid, bool); 32]> =
+        let news: smallvec::SmallVec<(Gid, bool), 32> =
             self.table.iter().filter_map(news).collect();
         for (gid, behind) in news {
             if let Some(entry) = self.table.get_mut(&gid) {

@@ -17,7 +17,7 @@ use pgrx::pg_sys;
 use std::collections::BTreeMap;
 
 /// The names of an entry of an index. Only a multirange has several.
-pub(super) type Names = smallvec::SmallVec<[Row; 1]>;
+pub(super) type Names = smallvec::SmallVec<Row, 1>;
 
 const EQUALITY: c_int = pg_sys::TYPECACHE_EQ_OPR as c_int;
 /// Of so many names a session remembers the hash.

@@ -33,7 +33,7 @@ pub(super) unsafe fn lock(
     slot: *mut pg_sys::TupleTableSlot,
     ask: Ask<'_>,
 ) -> bool {
-    let mut earlier = SmallVec::<[Marked; 2]>::new();
+    let mut earlier = SmallVec::<Marked, 2>::new();
     // SAFETY: the caller's promise; the state's marks are of open tables.
     unsafe {
         for row in Marked::all(state, slot) {

@@ -360,7 +360,7 @@ impl Deferred {
 }
 
 /// Slots of processes.
-pub type Processes = SmallVec<[ProcNo; 32]>;
+pub type Processes = SmallVec<ProcNo, 32>;
 
 /// The machine and what its driver notes, under their lock.
 pub struct NodeState {

@@ -302,7 +302,7 @@ impl Receiver {
         let read = self.may_read();
         shmem::peer(self.origin).received_lsn.store(self.position.received().0, Ordering::Release);
         let watch = (read || !sent).then(|| Watch::new(conn, read, !sent));
-        let watches: SmallVec<[Watch; 2]> = watch.into_iter().chain(vote_line::watch()).collect();
+        let watches: SmallVec<Watch, 2> = watch.into_iter().chain(vote_line::watch()).collect();
         let patience = self.patience_us();
         self.wait_set.wait(&watches, Some(patience));
         Ok(())

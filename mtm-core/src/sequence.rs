@@ -417,7 +417,7 @@ mod tests {
     #[test]
     fn a_step_beyond_64_bits_is_refused() {
         let d = Definition { increment: i64::MAX / 2, ..plain() };
-        assert!(matches!(d.on_node(share(1, 3)), Err(TooNarrow::Increment { .. })));
+        core::assert_matches!(d.on_node(share(1, 3)), Err(TooNarrow::Increment { .. }));
     }
 
     #[test]
@@ -438,7 +438,7 @@ mod tests {
     #[test]
     fn a_cycle_too_short_for_all_is_refused() {
         let d = Definition { max: 3, cycle: true, ..plain() };
-        assert!(matches!(d.on_node(share(3, 3)), Err(TooNarrow::Range { .. })));
+        core::assert_matches!(d.on_node(share(3, 3)), Err(TooNarrow::Range { .. }));
     }
 
     #[test]

@@ -193,12 +193,15 @@ mod tests {
     fn every_vice_is_found() {
         for seed in 0..20 {
             let found = |vice| check(&mut MemoryStorage::with(vice), seed);
-            assert!(matches!(
+            core::assert_matches!(
                 found(Vice::ReturnsEarly),
                 Err(Fault::Lost { .. } | Fault::Torn { .. })
-            ));
-            assert!(matches!(found(Vice::GoesBack), Err(Fault::Lost { .. } | Fault::Torn { .. })));
-            assert!(matches!(found(Vice::Tears), Err(Fault::Torn { .. })));
+            );
+            core::assert_matches!(
+                found(Vice::GoesBack),
+                Err(Fault::Lost { .. } | Fault::Torn { .. })
+            );
+            core::assert_matches!(found(Vice::Tears), Err(Fault::Torn { .. }));
         }
     }
 

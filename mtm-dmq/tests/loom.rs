@@ -240,10 +240,10 @@ fn a_slow_owner_never_takes_the_next_ones_reply() {
             let words = Arc::clone(&words);
             thread::spawn(move || {
                 let mailboxes = Mailboxes::attach(&words).unwrap();
-                assert!(matches!(
+                core::assert_matches!(
                     taken(&mailboxes, first),
                     Ok(None) | Err(TakeError::Expired { .. })
-                ));
+                );
             })
         };
         let mailboxes = Mailboxes::attach(&words).unwrap();

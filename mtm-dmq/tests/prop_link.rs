@@ -288,7 +288,7 @@ fn a_straggler_of_an_older_session_is_told_to_go() {
     link.poll_transmit(Instant(1), &mut bytes);
     inbound.handle_bytes(Instant(1), &bytes);
     let newest = SessionId { incarnation: 2, session: 0 };
-    assert!(matches!(inbound.poll_event(), Some(InboundEvent::Hello(h)) if h.session < newest));
+    core::assert_matches!(inbound.poll_event(), Some(InboundEvent::Hello(h)) if h.session < newest);
     inbound.reject(Reject::Superseded { newest });
     bytes.clear();
     inbound.poll_transmit(&mut bytes);

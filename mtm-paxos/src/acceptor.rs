@@ -101,11 +101,11 @@ mod tests {
     #[test]
     fn a_promise_binds() {
         let mut a = Acceptor::<u64>::new(AcceptorRecord::new());
-        assert!(matches!(a.phase1a(ballot(2, 1)), Answer::AfterFlush(_)));
-        assert!(matches!(a.phase1a(ballot(1, 3)), Answer::Now(_)));
-        assert!(matches!(a.accept(ballot(1, 3), 7, NodeSet::first(3)), Answer::Now(_)));
+        core::assert_matches!(a.phase1a(ballot(2, 1)), Answer::AfterFlush(_));
+        core::assert_matches!(a.phase1a(ballot(1, 3)), Answer::Now(_));
+        core::assert_matches!(a.accept(ballot(1, 3), 7, NodeSet::first(3)), Answer::Now(_));
         assert_eq!(a.record().accepted, None);
-        assert!(matches!(a.accept(ballot(2, 1), 7, NodeSet::first(3)), Answer::AfterFlush(_)));
+        core::assert_matches!(a.accept(ballot(2, 1), 7, NodeSet::first(3)), Answer::AfterFlush(_));
         assert_eq!(a.record().accepted, Some((ballot(2, 1), 7)));
     }
 
@@ -122,8 +122,8 @@ mod tests {
     #[test]
     fn equal_rounds_are_ordered_by_node() {
         let mut a = Acceptor::<u64>::new(AcceptorRecord::new());
-        assert!(matches!(a.phase1a(ballot(1, 2)), Answer::AfterFlush(_)));
-        assert!(matches!(a.phase1a(ballot(1, 1)), Answer::Now(_)));
-        assert!(matches!(a.phase1a(ballot(1, 3)), Answer::AfterFlush(_)));
+        core::assert_matches!(a.phase1a(ballot(1, 2)), Answer::AfterFlush(_));
+        core::assert_matches!(a.phase1a(ballot(1, 1)), Answer::Now(_));
+        core::assert_matches!(a.phase1a(ballot(1, 3)), Answer::AfterFlush(_));
     }
 }

@@ -37,10 +37,10 @@ fn the_same_seeds_give_the_same_run() {
 fn a_bad_storage_is_found_by_itself() {
     for vice in [Vice::ReturnsEarly, Vice::Tears, Vice::GoesBack] {
         let done = check(|_, _| MemoryStorage::with(vice), &Plan::default());
-        assert!(matches!(
+        core::assert_matches!(
             done,
             Err(Violation::Storage { fault: Fault::Lost { .. } | Fault::Torn { .. }, .. })
-        ));
+        );
     }
 }
 
@@ -53,9 +53,9 @@ fn a_bad_storage_is_found_by_its_histories() {
         }
     };
     let early = check(bad_later(Vice::ReturnsEarly), &Plan::default());
-    assert!(matches!(early, Err(Violation::Forgot { .. })), "{early:?}");
+    core::assert_matches!(early, Err(Violation::Forgot { .. }), "{early:?}");
     let back = check(bad_later(Vice::GoesBack), &Plan::default());
-    assert!(matches!(back, Err(Violation::Forgot { .. })), "{back:?}");
+    core::assert_matches!(back, Err(Violation::Forgot { .. }), "{back:?}");
     let torn = check(bad_later(Vice::Tears), &Plan::default());
-    assert!(matches!(torn, Err(Violation::Unreadable { .. })), "{torn:?}");
+    core::assert_matches!(torn, Err(Violation::Unreadable { .. }), "{torn:?}");
 }

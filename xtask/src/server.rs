@@ -275,7 +275,7 @@ pub fn said_by(mut command: Command, what: &str) -> Result<String> {
         .output()
         .with_context(|| format!("cannot run {what} (is it in {}?)", bindir().display()))?;
     let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
+    let said = String::from_utf8_lossy_owned(said);
     if output.status.success() {
         return Ok(said);
     }

@@ -207,8 +207,7 @@ fn surface_of(name: &str) -> String {
 fn version_of(name: &str) -> String {
     let read = |file: PathBuf| std::fs::read_to_string(file).expect("a manifest");
     let find = |manifest: String| {
-        let value =
-            |line: &str| Some(line.strip_prefix("version = \"")?.strip_suffix('"')?.to_owned());
+        let value = |line: &str| Some(line.strip_circumfix("version = \"", '"')?.to_owned());
         manifest.lines().find_map(value)
     };
     find(read(root().join(name).join("Cargo.toml")))

@@ -64,7 +64,7 @@ fn faults_have_names() {
     assert_eq!(named(&sealed(0, 1, 6, 3, b"")), FrameError::Reserved { found: 3 });
     let mut damaged = encoded(Kind::Message, 0, b"a");
     damaged[FRAME_HEADER] ^= 1;
-    assert!(matches!(named(&damaged), FrameError::Checksum { .. }));
+    core::assert_matches!(named(&damaged), FrameError::Checksum { .. });
 }
 
 #[test]

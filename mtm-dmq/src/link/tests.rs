@@ -267,9 +267,9 @@ fn rejections_and_nonsense_take_the_link_down_with_their_names() {
     let gap = SessionError::Gap { expected: 1, found: 2 };
     assert_eq!(after(up(), &frame(Kind::Echo, 2, &[0; 8])), gap.into());
     let payload = after(up(), &frame(Kind::Echo, 1, &[0; 9]));
-    assert!(matches!(payload, DownReason::Session(SessionError::Payload { .. })));
+    core::assert_matches!(payload, DownReason::Session(SessionError::Payload { .. }));
     let garbage = after(up(), b"HTTP/1.1 400 Bad Request");
-    assert!(matches!(garbage, DownReason::Session(SessionError::Frame(_))));
+    core::assert_matches!(garbage, DownReason::Session(SessionError::Frame(_)));
 }
 
 #[test]

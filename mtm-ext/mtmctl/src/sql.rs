@@ -286,7 +286,7 @@ fn decoded(text: &str) -> String {
         bytes.push(code.unwrap_or(*first));
         left = if code.is_some() { &more[2..] } else { more };
     }
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
 
 /// The password is taken out of a URI, `scheme://user:password@host/database?password=...`. Of two the

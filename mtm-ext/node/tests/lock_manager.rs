@@ -670,7 +670,7 @@ fn medium_transactions_take_no_loan_from_a_large_one() {
         }
         assert!(world.updates(1, at, 1_000_000 + key).is_some());
         let wish = world.updates(0, 0, key);
-        assert!(matches!(wish, Some(Wish::Has | Wish::Asks(..))), "row {key}: {wish:?}");
+        core::assert_matches!(wish, Some(Wish::Has | Wish::Asks(..)), "row {key}: {wish:?}");
         asked += u32::from(wish != Some(Wish::Has));
     }
     assert!(asked < 600, "asked {asked} times");
@@ -682,7 +682,7 @@ fn requests_for_rows_that_are_not_kept_are_not_used_up() {
     let mut world = World::new(1, 2, 1, false);
     assert!((1..2_000).all(|key| world.updates(1, 0, key).is_some()));
     for key in 2_000..6_000 {
-        assert!(matches!(world.updates(0, 0, key), Some(Wish::Asks(..))), "row {key}");
+        core::assert_matches!(world.updates(0, 0, key), Some(Wish::Asks(..)), "row {key}");
         world.manager(0).release(0, 0, |_, _| {});
     }
 }
@@ -759,7 +759,7 @@ fn the_answer_for_a_foreign_key_opens_no_stripe() {
     let Wish::Asks(request, _) = world.want(0, 0, Row::new(7, 1), Strength::KeyShare) else {
         panic!("nobody is asked")
     };
-    assert!(matches!(world.answer(1, request), LockMessage::Granted { stripes: 0, .. }));
+    core::assert_matches!(world.answer(1, request), LockMessage::Granted { stripes: 0, .. });
 }
 
 #[test]
@@ -950,7 +950,7 @@ fn foreign_keys_cost_no_messages_also_beside_one_node_that_updates() {
     assert!(asked <= 6, "asked {asked} times");
     let (row, now) = (Row::new(7, 1), Instant(world.now));
     let wish = world.manager(0).want(0, row, (Strength::Update, Purpose::Change), alive, now);
-    assert!(matches!(wish, Wish::Asks(_, nodes) if nodes.len() == 2), "a DELETE: {wish:?}");
+    core::assert_matches!(wish, Wish::Asks(_, nodes) if nodes.len() == 2, "a DELETE: {wish:?}");
 }
 
 #[test]
@@ -999,12 +999,12 @@ fn a_table_that_one_node_uses_costs_no_messages() {
     // Until another one wants a row of it.
     let (row, now) = (Row::new(7, 1), Instant(world.now));
     let wish = world.manager(1).want(0, row, (Strength::Update, Purpose::Change), alive, now);
-    assert!(matches!(wish, Wish::Asks(..)), "{wish:?}");
+    core::assert_matches!(wish, Wish::Asks(..), "{wish:?}");
     let Wish::Asks(request, _) = wish else { return };
     let granted = LockMessage::Granted { ticket: request.ticket, table: None, stripes: u64::MAX };
     assert_eq!(world.answer(0, request), granted, "this node uses the table");
     let wish = world.manager(0).want(0, row, (Strength::Update, Purpose::Change), alive, now);
-    assert!(matches!(wish, Wish::Asks(_, nodes) if nodes == NodeSet::only(id(1))), "{wish:?}");
+    core::assert_matches!(wish, Wish::Asks(_, nodes) if nodes == NodeSet::only(id(1)), "{wish:?}");
 }
 
 #[test]
@@ -1025,7 +1025,7 @@ fn who_waits_counts_with_a_node_that_has_returned() {
         assert_eq!(waiter.asked(share, now, |_, _| {}), [0], "it passes");
         ticket = waiter.request(0).unwrap().ticket;
     }
-    assert!(matches!(waiter.look(0, all), Standing::Waits(nodes, _) if nodes.contains(id(2))));
+    core::assert_matches!(waiter.look(0, all), Standing::Waits(nodes, _) if nodes.contains(id(2)));
 }
 
 #[test]
@@ -1051,7 +1051,7 @@ fn a_check_passes_a_row_that_was_not_changed_after_all() {
     }
     let mut answered = vec![];
     world.manager(0).only_hold(0, 1, Strength::Update, |_, answer| answered.push(answer));
-    assert!(matches!(answered[..], [LockMessage::Granted { ticket, .. }] if ticket.place == 1));
+    core::assert_matches!(answered[..], [LockMessage::Granted { ticket, .. }] if ticket.place == 1);
     assert_eq!(world.updates(1, 1, 2), None, "it is still locked");
 }
 
@@ -1084,7 +1084,7 @@ fn one_row_of_a_transaction_that_is_large_elsewhere_is_not_lent() {
     }
     for key in 1..5_000 {
         let wish = world.updates(0, 0, key);
-        assert!(matches!(wish, Some(Wish::Has | Wish::Asks(..))), "row {key}: {wish:?}");
+        core::assert_matches!(wish, Some(Wish::Has | Wish::Asks(..)), "row {key}: {wish:?}");
     }
     assert_eq!(world.updates(0, 0, 5_000), None, "it has taken the other node's row");
 }
@@ -1101,7 +1101,7 @@ fn who_has_skipped_many_rows_still_lends() {
     world.release(0, 1);
     for key in 1..5_000 {
         let wish = world.updates(0, 0, key);
-        assert!(matches!(wish, Some(Wish::Has | Wish::Asks(..))), "row {key}: {wish:?}");
+        core::assert_matches!(wish, Some(Wish::Has | Wish::Asks(..)), "row {key}: {wish:?}");
     }
     assert_eq!(world.updates(0, 0, 5_000), None, "it has taken the other node's row");
 }
@@ -1192,7 +1192,7 @@ fn who_has_a_preclaim_gets_a_stronger_lock_first_until_it_lapses() {
         assert!(world.updates(1, 1, 2).is_some() && world.updates(0, 0, 1).is_some());
         world.manager(0).preclaim(0, 0, Instant(1));
         assert_eq!(world.updates(1, 0, 1), None);
-        assert!(matches!(world.want(0, 0, Row::new(7, 1), Strength::Update), Wish::Asks(..)));
+        core::assert_matches!(world.want(0, 0, Row::new(7, 1), Strength::Update), Wish::Asks(..));
         if lapses {
             world.manager(0).drop_preclaims(0, 0, |_, _| {});
         }
@@ -1266,7 +1266,7 @@ fn no_priority_in_a_partition_that_one_node_has() {
     assert!(world.updates(1, 0, 2).is_some());
     let said = (200_000..200_020)
         .find_map(|now| world.manager(0).lose_row(0, (8, 7), alive, Instant(now)));
-    assert!(matches!(said, Some(LockMessage::Overtaken(_, 8))), "{said:?}");
+    core::assert_matches!(said, Some(LockMessage::Overtaken(_, 8)), "{said:?}");
 }
 
 #[test]

@@ -85,7 +85,7 @@ impl World {
                 NodeSet::only(id(there)),
                 now,
             );
-            return assert!(matches!(wish, Wish::Asks(..)));
+            return core::assert_matches!(wish, Wish::Asks(..));
         }
         let (locker, from, to) =
             if wait == Wait::User { (t, here, there) } else { (next, there, here) };

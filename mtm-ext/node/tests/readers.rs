@@ -321,7 +321,7 @@ fn who_is_cut_off_answers_no_readers() {
     let mut one = reader();
     let heard = |one: &mut Host, heard| one.node().standing(Instant(5), heard, true);
     let two = NodeSet::only(node(2));
-    assert!(matches!(heard(&mut one, two), Standing::Serves(_)), "two of three are enough");
+    core::assert_matches!(heard(&mut one, two), Standing::Serves(_), "two of three are enough");
     assert_eq!(heard(&mut one, NodeSet::EMPTY), Standing::Away);
     // One that does not hear all others does not count.
     one.hears(3, NodeSet::only(node(3)));

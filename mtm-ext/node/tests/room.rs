@@ -42,7 +42,7 @@ impl Host {
             if answer.contains(&Effect::Rejected(LocalXid(done), Rejection::TableFull)) {
                 return done;
             }
-            assert!(matches!(answer[..], [Effect::WriteAnnouncement(_), ..]), "{answer:?}");
+            core::assert_matches!(answer[..], [Effect::WriteAnnouncement(_), ..], "{answer:?}");
         }
         unreachable!("there is an end")
     }

@@ -58,7 +58,7 @@ impl Entry {
 }
 
 fn parse_set(text: &str) -> Option<NodeSet> {
-    let inner = text.strip_prefix('{')?.strip_suffix('}')?;
+    let inner = text.strip_circumfix('{', '}')?;
     if inner.is_empty() {
         return Some(NodeSet::EMPTY);
     }

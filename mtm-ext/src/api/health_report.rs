@@ -428,7 +428,7 @@ fn say_ages(say: &mut impl FnMut(Level, String, &str)) {
         Spi::connect(|client| {
             let rows = client.select(AGES, Some(1), &[])?;
             let row = rows.first();
-            let shown = |text: SqlText| String::from_utf8_lossy(&text.0).into_owned();
+            let shown = |text: SqlText| String::from_utf8_lossy_owned(text.0);
             let text = |i| row.get::<SqlText>(i).map(|text| text.map(shown));
             let undecided = row.get::<i64>(1)?.unwrap_or(0);
             let texts = (2..=11).map(text).collect::<Result<Vec<_>, _>>()?;

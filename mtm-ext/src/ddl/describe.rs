@@ -240,7 +240,7 @@ pub(super) unsafe fn value(
 unsafe fn each_right(rights: pg_sys::Datum) -> Vec<Vec<u8>> {
     // SAFETY: the caller's promise; the result is a copy.
     let text = unsafe { bytes(pg_sys::OidOutputFunctionCall(pg_sys::F_ARRAY_OUT.into(), rights)) };
-    let text = text.strip_prefix(b"{").and_then(|text| text.strip_suffix(b"}")).unwrap_or(&text);
+    let text = text.strip_circumfix(b"{", b"}").unwrap_or(&text);
     // A role may have any of these signs in its name.
     let (mut is_quoted, mut is_escaped) = (false, false);
     let each = text.split(|byte| {

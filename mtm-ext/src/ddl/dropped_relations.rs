@@ -41,7 +41,7 @@ pub(super) fn announce(relation: Oid) {
 /// node stays out: it would drop another relation, and only [`super::generated_names`] would keep rows from this one.
 pub(super) fn check(payload: &[u8]) {
     let Some(relation) = message::take_relations(Fate::Dropped, payload).pop() else { return };
-    let name = String::from_utf8_lossy(&catalog::qualified_name(relation)).into_owned();
+    let name = String::from_utf8_lossy_owned(catalog::qualified_name(relation));
     if applying::replays() {
         report::error(
             PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,

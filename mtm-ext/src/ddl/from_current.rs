@@ -40,7 +40,7 @@ pub(super) unsafe fn add(stmt: *mut pg_sys::Node, settings: &mut Vec<(Vec<u8>, V
             continue;
         }
         if of_transaction.is_some() || FIXED.iter().any(|fixed| name.eq_ignore_ascii_case(fixed)) {
-            let name = String::from_utf8_lossy(&name).into_owned();
+            let name = String::from_utf8_lossy_owned(name);
             report::error(
                 PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
                 format!("cannot replicate SET {name} FROM CURRENT"),

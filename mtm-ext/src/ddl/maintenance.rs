@@ -212,7 +212,7 @@ pub(super) unsafe fn apply(stmt: *const pg_sys::Node) -> bool {
             pg_sys::table_close(table, pg_sys::NoLock.cast_signed());
             pg_sys::CommandCounterIncrement();
         } else if !applying::replays() {
-            let name = String::from_utf8_lossy(&bytes(stmt.indexname)).into_owned();
+            let name = String::from_utf8_lossy_owned(bytes(stmt.indexname));
             ereport!(
                 ERROR,
                 PgSqlErrorCode::ERRCODE_T_R_SERIALIZATION_FAILURE,

@@ -54,7 +54,7 @@ fn takes_rows(relation: Oid) -> bool {
 pub(super) fn check(payload: &[u8]) {
     let named = message::take_relations(Fate::Named, payload);
     let Some(older) = named.into_iter().find(|one| catalog::had_its_name(*one)) else { return };
-    let name = String::from_utf8_lossy(&catalog::qualified_name(older)).into_owned();
+    let name = String::from_utf8_lossy_owned(catalog::qualified_name(older));
     if applying::replays() {
         report::error(
             PgSqlErrorCode::ERRCODE_DUPLICATE_TABLE,

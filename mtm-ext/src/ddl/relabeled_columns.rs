@@ -44,7 +44,7 @@ pub(super) fn check(effects: &Effects, rewrites: &Rewrites) {
         }
         // SAFETY: the column exists; its name is a copy.
         let name = unsafe { parse::bytes(pg_sys::get_attname(table, column as i16, false)) };
-        let name = String::from_utf8_lossy(&parse::quoted(&name)).into_owned();
+        let name = String::from_utf8_lossy_owned(parse::quoted(&name));
         report::error(
             PgSqlErrorCode::ERRCODE_FEATURE_NOT_SUPPORTED,
             format!(

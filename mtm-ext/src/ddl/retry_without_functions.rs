@@ -121,8 +121,8 @@ impl Silence {
 
 /// No other node has them.
 fn warn_of_missing_values(table: Oid, column: &[u8]) {
-    let [table, column] = [catalog::qualified_name(table), quoted(column)]
-        .map(|name| String::from_utf8_lossy(&name).into_owned());
+    let [table, column] =
+        [catalog::qualified_name(table), quoted(column)].map(String::from_utf8_lossy_owned);
     report::warning(
         format!("rows of local table {table} may lack their value of the new column {column}"),
         "A function has failed on this node, which has repeated the statement without functions.",

@@ -294,8 +294,7 @@ fn values(rows: &str) -> impl Iterator<Item = Option<String>> {
 /// Before the peers execute the statement: each refuses if its rows are not those that were taken.
 /// One that recovers can refuse nothing.
 fn compare(table: pg_sys::Oid, name: &str, taken: &[(NodeId, String)]) {
-    let quoted =
-        |text: &str| String::from_utf8_lossy(&parse::literal(text.as_bytes())).into_owned();
+    let quoted = |text: &str| String::from_utf8_lossy_owned(parse::literal(text.as_bytes()));
     let cases: String =
         taken.iter().map(|(node, state)| format!(" WHEN {node} THEN {}", quoted(state))).collect();
     let message = quoted(&format!("rows of unlogged table {name} have changed meanwhile"));

@@ -138,7 +138,7 @@ pub fn stay_out(kind: &str, why: &str) {
 /// What [`stay_out`] has noted: its kind and why.
 pub fn stays_out() -> Option<(String, String)> {
     let bytes = done(file::read(STAYS_OUT))?;
-    let text = String::from_utf8_lossy(&bytes).into_owned();
+    let text = String::from_utf8_lossy_owned(bytes);
     let (kind, why) = text.split_once('\n')?;
     Some((kind.to_owned(), why.trim().to_owned()))
 }

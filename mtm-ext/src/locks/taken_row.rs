@@ -97,7 +97,7 @@ unsafe extern "C-unwind" fn raised(taken: *mut c_void) {
         let before = pg_sys::MemoryContextSwitchTo(pg_sys::CurTransactionContext);
         let error = &*pg_sys::CopyErrorData();
         // That is the text before its translation.
-        let message = String::from_utf8_lossy(&bytes(error.message_id)).into_owned();
+        let message = String::from_utf8_lossy_owned(bytes(error.message_id));
         if error.detail.is_null() && message.contains("due to concurrent") {
             let detail = xact::without_interrupts(|| (callbacks().explain_outdated)(row));
             if let Some(detail) = detail {

@@ -33,7 +33,7 @@ pub fn is_that_of(database: Oid) -> bool {
 
 /// A text of the database as a string.
 pub fn as_utf8(text: &[u8]) -> String {
-    String::from_utf8_lossy(&convert(text, pg_sys::pg_server_to_any)).into_owned()
+    String::from_utf8_lossy_owned(convert(text, pg_sys::pg_server_to_any))
 }
 
 /// A string as a text of the database.

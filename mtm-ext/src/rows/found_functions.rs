@@ -135,7 +135,7 @@ fn refuse(class: Oid, object: Oid, why: &str) -> ! {
             pg_sys::getObjectTypeDescription(&raw const address, true),
             pg_sys::getObjectIdentity(&raw const address, true),
         ]
-        .map(|text| String::from_utf8_lossy(&bytes(text)).into_owned())
+        .map(|text| String::from_utf8_lossy_owned(bytes(text)))
     };
     report::error(
         PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,

@@ -266,7 +266,7 @@ fn ranges(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// The fields of a record as the server writes it; `None` for one that is NULL.
 fn fields(text: &[u8]) -> Option<Vec<Option<Vec<u8>>>> {
-    separate(text.strip_prefix(b"(")?.strip_suffix(b")")?)
+    separate(text.strip_circumfix(b"(", b")")?)
 }
 
 /// The same without its parentheses, and so the bounds of a range.

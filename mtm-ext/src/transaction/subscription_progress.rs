@@ -49,7 +49,7 @@ pub fn announce() {
     // SAFETY: a catalog look-up inside a transaction, of the origin that this worker has; the name is a copy.
     let origin = unsafe {
         pg_sys::replorigin_by_oid(pg_sys::replorigin_session_origin, false, &raw mut name);
-        String::from_utf8_lossy(&bytes(name)).into_owned()
+        String::from_utf8_lossy_owned(bytes(name))
     };
     LogRecord::Ddl(&subscriptions::encode(&[Progress { node, origin, position }])).write();
 }

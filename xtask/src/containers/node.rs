@@ -105,7 +105,7 @@ impl Node {
     /// What it has said since it started.
     pub(super) fn log(&self) -> String {
         let log = std::fs::read(self.home.join("log")).unwrap_or_default();
-        String::from_utf8_lossy(&log).into_owned()
+        String::from_utf8_lossy_owned(log)
     }
 
     /// The end of that, for people.

@@ -64,7 +64,7 @@ pub(super) fn run(
     let mut log = std::fs::File::create(out.join("pg_regress.log"))?;
     let said = child.stdout.take().context("the output is piped")?;
     for line in BufReader::new(said).split(b'\n') {
-        let line = String::from_utf8_lossy(&line?).into_owned();
+        let line = String::from_utf8_lossy_owned(line?);
         writeln!(log, "{line}")?;
         if let Some(group) = progress(&line) {
             eprintln!("     {group}");

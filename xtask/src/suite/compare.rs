@@ -113,7 +113,7 @@ fn definitions(server: &Server) -> Result<Vec<String>> {
         String::from_utf8_lossy(&output.stderr)
     );
     let own = ["\\restrict", "\\unrestrict"];
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let text = String::from_utf8_lossy_owned(output.stdout);
     Ok(text
         .lines()
         .filter(|line| !own.iter().any(|word| line.trim_start().starts_with(word)))

@@ -77,7 +77,7 @@ fn psql(server: &Server, database: &str, script: &str) -> Result<String> {
     child.wait()?;
     let fed = feeder.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     fed.context("psql ended before its script")?;
-    Ok(String::from_utf8_lossy(&said).into_owned())
+    Ok(String::from_utf8_lossy_owned(said))
 }
 
 fn errors_keep_their_fields(a: &Arena) -> Result<()> {

@@ -43,7 +43,7 @@ pub(super) fn done(mut command: Command) -> Result<String> {
 pub(super) fn refused(mut command: Command) -> Result<String> {
     let output = command.output().context("cannot run mtmctl")?;
     ensure!(!output.status.success(), "not refused: {command:?}");
-    Ok(String::from_utf8_lossy(&output.stderr).into_owned())
+    Ok(String::from_utf8_lossy_owned(output.stderr))
 }
 
 /// Under about 300 writes a second a fourth node joins by one command, which is killed at several moments and run

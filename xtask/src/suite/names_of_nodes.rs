@@ -78,7 +78,7 @@ fn drained_for_everybody(a: &Arena) -> Result<()> {
                     &query,
                     &format!("{} {how}", conninfo(a, 3, "names_user", "psql")?),
                 ]);
-                let said = String::from_utf8_lossy(&psql.output()?.stderr).into_owned();
+                let said = String::from_utf8_lossy_owned(psql.output()?.stderr);
                 ensure!(said.contains("drained"), "{how}, {query}: {said}");
             }
         }

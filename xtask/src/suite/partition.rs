@@ -301,7 +301,7 @@ fn promises(node: &Server, begin: &str) -> Result<bool> {
     let mut dump = as_server("pg_waldump")?;
     dump.arg("-p").arg(node.data.join("pg_wal")).args(["--start", begin]);
     // It ends with an error where the WAL does.
-    let records = String::from_utf8_lossy(&dump.output()?.stdout).into_owned();
+    let records = String::from_utf8_lossy_owned(dump.output()?.stdout);
     let mut open = BTreeSet::new();
     for record in records.lines() {
         let number = record.split("tx:").nth(1).and_then(|rest| rest.trim().split(',').next());

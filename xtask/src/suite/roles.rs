@@ -33,7 +33,7 @@ fn client_programs(a: &Arena) -> Result<()> {
         let address = ["-h", "127.0.0.1", "-p", &port, "-U", DATABASE];
         let output = client(program).args(address).args(args).output()?;
         ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        Ok(String::from_utf8_lossy_owned(output.stdout))
     };
     run("createuser", 1, &["--connection-limit=3", "r_app"])?;
     a.expect("SELECT rolcanlogin, rolconnlimit FROM pg_roles WHERE rolname = 'r_app'", "t,3")?;

@@ -421,8 +421,8 @@ mod tests {
     #[test]
     fn only_a_commit_without_an_answer_is_unknown() {
         for state in ["", "08006", "08007"] {
-            assert!(matches!(fails(state, true), Outcome::Unknown(_)));
-            assert!(matches!(fails(state, false), Outcome::Refused(_)));
+            core::assert_matches!(fails(state, true), Outcome::Unknown(_));
+            core::assert_matches!(fails(state, false), Outcome::Refused(_));
         }
         for state in ["40001", "57P03", "57P01", "23505"] {
             assert_eq!(fails(state, true), Outcome::Refused(state.into()));

@@ -132,7 +132,7 @@ fn strangers_are_rejected_with_the_reason() {
 fn the_driver_may_reject_a_straggler() {
     let (mut inbound, mut peer) = (inbound(), Peer::default());
     inbound.handle_bytes(Instant(0), &peer.hello(hello()));
-    assert!(matches!(inbound.poll_event(), Some(InboundEvent::Hello(_))));
+    core::assert_matches!(inbound.poll_event(), Some(InboundEvent::Hello(_)));
     let newest = SessionId { incarnation: 6, session: 1 };
     inbound.reject(Reject::Superseded { newest });
     assert_eq!(failure(&mut inbound).1, Reject::Superseded { newest });
@@ -180,7 +180,7 @@ fn corruption_ends_the_session() {
     *bytes.last_mut().unwrap() ^= 0x40;
     inbound.handle_bytes(Instant(1), &bytes);
     let (error, told) = failure(&mut inbound);
-    assert!(matches!(error, SessionError::Frame(FrameError::Checksum { .. })));
+    core::assert_matches!(error, SessionError::Frame(FrameError::Checksum { .. }));
     assert_eq!(told, Reject::Fault(Fault::Frame));
 }
 

@@ -85,7 +85,7 @@ fn set(new: &mut Session, statements: &[String]) -> Result<()> {
 /// What a line of a dump says of a sequence. The line itself is not passed on: it may be a row of a table that has
 /// got the sequence's name meanwhile.
 fn position(line: &str) -> Option<(&str, (i64, bool))> {
-    let rest = line.strip_prefix("SELECT pg_catalog.setval('")?.strip_suffix(");")?;
+    let rest = line.strip_circumfix("SELECT pg_catalog.setval('", ");")?;
     let (name, rest) = rest.rsplit_once("', ")?;
     let (value, called) = rest.split_once(", ")?;
     Some((name, (value.parse().ok()?, called.parse().ok()?)))

@@ -9,7 +9,7 @@ const RADIUS: f64 = 70.0;
 fn nodes(seen: &Seen) -> Vec<(&str, bool)> {
     let rows = seen.metrics.iter().filter(|row| row[0] == "mtm_node_online");
     rows.filter_map(|row| {
-        let node = row[1].strip_prefix("node=\"")?.strip_suffix('"')?;
+        let node = row[1].strip_circumfix("node=\"", '"')?;
         Some((node, row[2] == "1"))
     })
     .collect()

@@ -186,7 +186,7 @@ fn own(data: &Path) -> Result<Own> {
     if copy != Some(false) && has(CONFIG)? && !has(BACKUP)? {
         return Ok(Own::Data);
     }
-    let mark = String::from_utf8_lossy(&read(&mark_of(data))?).into_owned();
+    let mark = String::from_utf8_lossy_owned(read(&mark_of(data))?);
     let mut words = mark.split_whitespace();
     let (word, made) = (words.next(), words.next());
     let is_another = made.zip(system_identifier(data)?).is_some_and(|(made, found)| made != found);
@@ -285,7 +285,7 @@ mod tests {
         for mark in [Mark::Begun, Mark::Ready] {
             fs::write(mark_of(&data), mark.text(&data).unwrap()).unwrap();
             assert_eq!(found("restored"), Own::Data);
-            assert!(matches!(found("made here"), Own::Empty { .. }));
+            core::assert_matches!(found("made here"), Own::Empty { .. });
         }
         Notes::default().write(&data).unwrap();
         assert_eq!(found("made here"), Own::Copy { complete: false });

@@ -11,7 +11,7 @@ pub(super) fn change(object: &str, found: &str, expected: &str) -> Option<String
 
 /// The literals of a definition, as the server has quoted them.
 fn values(definition: &str) -> Option<Vec<&str>> {
-    let list = definition.strip_prefix("AS ENUM (")?.strip_suffix(')')?;
+    let list = definition.strip_circumfix("AS ENUM (", ')')?;
     let mut is_quoted = false;
     let values = list.split(|c| {
         is_quoted ^= c == '\'';

@@ -47,7 +47,7 @@ pub struct Table {
 
 /// `text` as the server writes a literal.
 pub fn literal(text: &str) -> String {
-    String::from_utf8_lossy(&parse::literal(text.as_bytes())).into_owned()
+    String::from_utf8_lossy_owned(parse::literal(text.as_bytes()))
 }
 
 const NO_ROWS: &str = "Rows of unlogged, temporary and foreign tables, and of tables that were made local, \

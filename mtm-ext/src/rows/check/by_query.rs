@@ -201,7 +201,7 @@ pub(super) fn relkind(relid: Oid) -> u8 {
 
 /// A table's qualified name, for people.
 pub(super) fn table_name(relid: Oid) -> String {
-    String::from_utf8_lossy(&qualified_name(relid)).into_owned()
+    String::from_utf8_lossy_owned(qualified_name(relid))
 }
 
 /// # Safety

@@ -99,10 +99,8 @@ const FOR_CONTAINERS: &[(&str, &str)] = &[
     ("zstd", "/usr/bin/zstd"),
 ];
 
-/// What installs and runs applications, and what they need beside a database.
+/// What installs and runs applications, and what they need beside a database. Debian's Node.js is too old for them.
 const FOR_APPLICATIONS: Needed = &[
-    ("nodejs", "/usr/bin/node"),
-    ("npm", "/usr/bin/npm"),
     ("python3-venv", ""),
     ("haproxy", "/usr/sbin/haproxy"),
     ("redis-server", "/usr/bin/redis-server"),

@@ -3,7 +3,7 @@
 use crate::host::repository;
 use crate::server::succeed;
 use crate::wait::step;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -12,6 +12,20 @@ use std::process::Command;
 pub(super) enum Packages {
     Npm(&'static str),
     Pip(&'static str),
+}
+
+/// Makes sure that the `node` on the path can run applications and loads.
+pub(super) fn check_node() -> Result<()> {
+    const LEAST: u32 = 26;
+    let said = Command::new("node").arg("--version").output();
+    let said = said.map_or_default(|output| String::from_utf8_lossy_owned(output.stdout));
+    let major = said.strip_prefix('v').and_then(|rest| rest.split('.').next()?.parse().ok());
+    ensure!(
+        major >= Some(LEAST),
+        "applications need Node.js {LEAST} or later, with npm, and the path has {}\ninstall it from https://nodejs.org",
+        if said.is_empty() { "none" } else { said.trim() }
+    );
+    Ok(())
 }
 
 /// The directory that has them: with `node_modules` in it, or a virtual environment of Python.

@@ -41,6 +41,7 @@ const ALL: [&Application; 5] = [
 /// When they cannot be run at all.
 pub fn run(plan: &Plan, minutes: u16) -> Result<Tally> {
     let chosen = choose(&plan.filter)?;
+    installed::check_node()?;
     crate::packages::ensure_for_applications()?;
     let home = plan.dir.clone().map_or_else(|| default_directory("applications"), Ok)?;
     let length = Duration::from_secs(u64::from(minutes) * 60);

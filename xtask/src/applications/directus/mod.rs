@@ -11,8 +11,8 @@ use anyhow::{Result, ensure};
 
 pub(super) const APPLICATION: Application = Application {
     name: "directus",
-    // The last one for Node.js 20.
-    packages: Packages::Npm("directus@11.3.5"),
+    // 12.4.1 needs a version of `@directus/app` that npm does not find.
+    packages: Packages::Npm("directus@12.4.0"),
     start,
     finish,
 };

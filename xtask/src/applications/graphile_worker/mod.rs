@@ -9,8 +9,7 @@ use anyhow::Result;
 
 pub(super) const APPLICATION: Application = Application {
     name: "graphile-worker",
-    // The last one for Node.js 20.
-    packages: Packages::Npm("graphile-worker@0.17.3\npg@8.23.1"),
+    packages: Packages::Npm("graphile-worker@0.18.1\npg@8.23.1"),
     start,
     finish,
 };

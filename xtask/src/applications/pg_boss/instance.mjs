@@ -1,4 +1,4 @@
-import PgBoss from 'pg-boss';
+import { PgBoss } from 'pg-boss';
 import { load, note } from './journal.mjs';
 
 const me = process.env.INSTANCE;

@@ -10,8 +10,7 @@ use anyhow::Result;
 
 pub(super) const APPLICATION: Application = Application {
     name: "pg-boss",
-    // The last one for Node.js 20.
-    packages: Packages::Npm("pg-boss@10.4.2\npg@8.23.1"),
+    packages: Packages::Npm("pg-boss@12.45.0\npg@8.23.1"),
     start,
     finish,
 };

@@ -2,19 +2,45 @@
 
 import logging
 import os
+import sys
+import time
 from pathlib import Path
 
+import structlog
+
+# Airflow would take every other name for a setting.
+__all__ = []
+
 make_record = logging.getLogRecordFactory()
+add_log_level = structlog.processors.add_log_level
 
 
-def noting(*arguments, **more):
+def note(message, cause):
+    if cause is True:
+        cause = sys.exc_info()
+    if isinstance(cause, tuple):
+        cause = cause[1]
+    text = " ".join(f"{message} {cause or ''}".split())[:300]
+    with open(Path.home() / "journal", "a") as journal:
+        journal.write(f"{int(time.time() * 1000)} {os.environ['INSTANCE']} failed {text}\n")
+
+
+def noting_record(*arguments, **more):
     record = make_record(*arguments, **more)
-    if record.levelno >= logging.ERROR:
-        cause = record.exc_info[1] if record.exc_info else ""
-        text = " ".join(f"{record.getMessage()} {cause}".split())[:300]
-        with open(Path.home() / "journal", "a") as journal:
-            journal.write(f"{int(record.created * 1000)} {os.environ['INSTANCE']} failed {text}\n")
+    # One without a level is to become a copy of another.
+    if (record.levelno or 0) >= logging.ERROR:
+        note(record.getMessage(), record.exc_info)
     return record
 
 
-logging.setLogRecordFactory(noting)
+def noting_event(logger, method, event):
+    event = add_log_level(logger, method, event)
+    # Records come by here, too, and are noted already.
+    if event["level"] in ("error", "critical", "fatal") and "_record" not in event:
+        note(event.get("event"), event.get("exc_info"))
+    return event
+
+
+# Libraries and some of Airflow use Python's logging; the rest uses structlog, which makes no records.
+logging.setLogRecordFactory(noting_record)
+structlog.processors.add_log_level = noting_event

@@ -5,9 +5,9 @@ import time
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
-from airflow import DAG
-from airflow.operators.empty import EmptyOperator
-from airflow.operators.python import PythonOperator
+from airflow.providers.standard.operators.empty import EmptyOperator
+from airflow.providers.standard.operators.python import PythonOperator
+from airflow.sdk import DAG
 
 HOME = Path.home()
 BEGIN = datetime.fromtimestamp(int((HOME / "begin").read_text()), timezone.utc)

@@ -1,4 +1,6 @@
 //! Airflow with three schedulers, which share the runs of DAGs by row locks and execute their tasks.
+//!
+//! An instance is a scheduler, the API server through which its tasks reach the database, and a processor of DAGs.
 
 use super::installed::Packages;
 use super::journal::Journal;
@@ -8,6 +10,8 @@ use super::stage::{INSTANCES, STARTING, Stage};
 use super::trial::Application;
 use anyhow::{Result, ensure};
 use std::io::Write;
+use std::net::TcpStream;
+use std::process::Command;
 
 pub(super) const APPLICATION: Application = Application {
     name: "airflow",
@@ -30,20 +34,56 @@ fn start(stage: &mut Stage<'_>) -> Result<()> {
     stage.write("airflow/config/airflow_local_settings.py", settings)?;
     stage.write("begin", &(now() / 1000).to_string())?;
     stage.write("airflow/dags/dags.py", include_str!("dags.py"))?;
-    // Schedulers that find a new DAG at the same moment all insert it, with one server too.
+    // Processors that find a new DAG at the same moment all insert it, with one server too.
     stage.prepare("airflow", &["dags", "reserialize"])?;
-    for instance in INSTANCES {
-        let mut scheduler = stage.instance(instance, "airflow");
+    let ports = stage.ports::<3>()?;
+    for (instance, port) in INSTANCES.into_iter().zip(ports) {
+        let mut server = part(stage, instance, port, "airflow");
+        server.args(["api-server", "--apps", "execution"]);
+        stage.processes.start(&format!("api{instance}"), server)?;
+        // The log with the name of the instance is the scheduler's.
+        let mut processor = part(stage, instance, port, "sh");
+        processor.args(["-c", "exec airflow dag-processor >>processor$INSTANCE.log 2>&1"]);
+        stage.processes.start_frail(Frail { instance, lingers: 30_000 }, processor)?;
+    }
+    stage.until("the API servers answer", STARTING, |_| all_answer(ports).map(Some))?;
+    for (instance, port) in INSTANCES.into_iter().zip(ports) {
+        let mut scheduler = part(stage, instance, port, "airflow");
         // Its server of logs would listen on all addresses.
         scheduler.args(["scheduler", "--skip-serve-logs"]);
         // It logs the error, which the journal allows only at the kill, and then waits for its tasks.
         stage.processes.start_frail(Frail { instance, lingers: 120_000 }, scheduler)?;
     }
-    let missing = "SELECT greatest(3 - count(*), 0) FROM job WHERE job_type = 'SchedulerJob'";
-    stage.until_none("missing schedulers", STARTING, missing)?;
+    for job in ["SchedulerJob", "DagProcessorJob"] {
+        let missing = format!("SELECT greatest(3 - count(*), 0) FROM job WHERE job_type = '{job}'");
+        stage.until_none(&format!("missing {job}"), STARTING, &missing)?;
+    }
     stage.until("a task has run", STARTING, |stage| {
         Ok((Journal::read(&stage.journal())?.count("done") > 0).then_some(()))
     })
+}
+
+/// A process of the instance whose API server has this port.
+fn part(stage: &Stage<'_>, instance: usize, port: u16, program: &str) -> Command {
+    let mut command = stage.instance(instance, program);
+    command.env("AIRFLOW__API__PORT", port.to_string());
+    command.env("AIRFLOW__API__BASE_URL", format!("http://127.0.0.1:{port}"));
+    command
+}
+
+/// An API server builds its routes at the first request, which may take longer than a task waits.
+fn all_answer(ports: [u16; 3]) -> Result<()> {
+    let ask = |port| -> Result<TcpStream> {
+        let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+        stream.set_read_timeout(Some(STARTING))?;
+        stream.write_all(b"GET /execution/health HTTP/1.0\r\n\r\n")?;
+        Ok(stream)
+    };
+    for stream in ports.map(ask) {
+        let answer = std::io::read_to_string(stream?)?;
+        ensure!(answer.starts_with("HTTP/1.1 200"), "an API server says: {answer}");
+    }
+    Ok(())
 }
 
 /// The schedule, not Airflow, says which runs there have to be.
@@ -58,7 +98,7 @@ fn finish(stage: &mut Stage<'_>, outage: &Outage) -> Result<String> {
     let (all, end) = (runs * DAGS.len() as u64, begin + runs * SECONDS_BETWEEN_RUNS);
     let unfinished = format!(
         "SELECT {all} - count(*) FROM dag_run
-          WHERE state = 'success' AND execution_date < to_timestamp({end})"
+          WHERE state = 'success' AND logical_date < to_timestamp({end})"
     );
     // Schedulers that ended at the kill may still be starting.
     stage.until_none("unfinished runs", STARTING, &unfinished)?;

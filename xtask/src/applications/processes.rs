@@ -84,8 +84,8 @@ impl Processes {
     }
 
     /// The same for one that does not survive the loss of its server.
-    pub(super) fn start_frail(&mut self, frail: Frail, command: Command) -> Result<()> {
-        self.spawn(&format!("instance{}", frail.instance), command, Some(frail))
+    pub(super) fn start_frail(&mut self, name: &str, frail: Frail, command: Command) -> Result<()> {
+        self.spawn(name, command, Some(frail))
     }
 
     fn spawn(&mut self, name: &str, mut command: Command, frail: Option<Frail>) -> Result<()> {

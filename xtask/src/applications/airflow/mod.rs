@@ -38,21 +38,22 @@ fn start(stage: &mut Stage<'_>) -> Result<()> {
     stage.prepare("airflow", &["dags", "reserialize"])?;
     let ports = stage.ports::<3>()?;
     for (instance, port) in INSTANCES.into_iter().zip(ports) {
-        let mut server = part(stage, instance, port, "airflow");
+        let mut server = part(stage, instance, port);
         server.args(["api-server", "--apps", "execution"]);
         stage.processes.start(&format!("api{instance}"), server)?;
-        // The log with the name of the instance is the scheduler's.
-        let mut processor = part(stage, instance, port, "sh");
-        processor.args(["-c", "exec airflow dag-processor >>processor$INSTANCE.log 2>&1"]);
-        stage.processes.start_frail(Frail { instance, lingers: 30_000 }, processor)?;
+        let mut processor = part(stage, instance, port);
+        processor.arg("dag-processor");
+        let frail = Frail { instance, lingers: 30_000 };
+        stage.processes.start_frail(&format!("processor{instance}"), frail, processor)?;
     }
     stage.until("the API servers answer", STARTING, |_| all_answer(ports).map(Some))?;
     for (instance, port) in INSTANCES.into_iter().zip(ports) {
-        let mut scheduler = part(stage, instance, port, "airflow");
+        let mut scheduler = part(stage, instance, port);
         // Its server of logs would listen on all addresses.
         scheduler.args(["scheduler", "--skip-serve-logs"]);
         // It logs the error, which the journal allows only at the kill, and then waits for its tasks.
-        stage.processes.start_frail(Frail { instance, lingers: 120_000 }, scheduler)?;
+        let frail = Frail { instance, lingers: 120_000 };
+        stage.processes.start_frail(&format!("scheduler{instance}"), frail, scheduler)?;
     }
     for job in ["SchedulerJob", "DagProcessorJob"] {
         let missing = format!("SELECT greatest(3 - count(*), 0) FROM job WHERE job_type = '{job}'");
@@ -64,8 +65,8 @@ fn start(stage: &mut Stage<'_>) -> Result<()> {
 }
 
 /// A process of the instance whose API server has this port.
-fn part(stage: &Stage<'_>, instance: usize, port: u16, program: &str) -> Command {
-    let mut command = stage.instance(instance, program);
+fn part(stage: &Stage<'_>, instance: usize, port: u16) -> Command {
+    let mut command = stage.instance(instance, "airflow");
     command.env("AIRFLOW__API__PORT", port.to_string());
     command.env("AIRFLOW__API__BASE_URL", format!("http://127.0.0.1:{port}"));
     command

@@ -23,7 +23,11 @@ fn start(stage: &mut Stage<'_>) -> Result<()> {
         let mut node = balancer.node(stage, instance);
         node.arg("instance.mjs");
         // Nobody catches the error of the statement that marks a job as done.
-        stage.processes.start_frail(Frail { instance, lingers: 0 }, node)?;
+        stage.processes.start_frail(
+            &format!("instance{instance}"),
+            Frail { instance, lingers: 0 },
+            node,
+        )?;
         stage.wait_ready(instance)?;
     }
     Ok(())

@@ -35,5 +35,5 @@ fuzz_target!(|bytes: &[u8]| {
             RowMessage::Ddl(_) | RowMessage::User(_) | RowMessage::Subxact(_) => {}
         }
     }
-    assert_eq!(footprint(RowReader::new(bytes), |_| Conflicts::ByKey).is_err(), broken);
+    assert_eq!(footprint(bytes, |_| Conflicts::ByKey.into()).is_err(), broken);
 });

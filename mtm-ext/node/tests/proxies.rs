@@ -236,7 +236,7 @@ impl World {
     /// A statement begins. Whether it gets the row that stands for the table.
     fn locks_table(&mut self, node: usize, strength: Strength, used: Used) -> bool {
         let (mut locks, all) = (self.manager(node), NodeSet::first(NODES as u8));
-        locks.begin_statement(0, [TABLE].into_iter(), used);
+        locks.begin_statement(0, [TABLE].into_iter(), used, Instant(1));
         locks.want(0, Row::whole(1), (strength, Purpose::Hold), all, Instant(1));
         self.gets_table(node)
     }
@@ -281,6 +281,41 @@ fn a_locker_passes_those_in_line_and_they_keep_their_order() {
     }
 }
 
+/// So no circle of them waits, however they have come to the servers; and no stream of them keeps writers out.
+#[test]
+fn of_two_lockers_that_share_exactly_one_goes_before_the_writers() {
+    let mut world = World::new();
+    for node in 0..NODES {
+        let (ticket, _) = world.manager(node).begin_locking(0, NodeSet::first(NODES as u8));
+        assert!(world.locks_table(node, Strength::Share, Used::Not));
+        let locker = Locker { ticket, steps_back: true, goes_first: false };
+        for other in (0..NODES).filter(|other| *other != node) {
+            world.manager(other).begin_proxy(MOST + node, locker).tentative = table_bit(TABLE);
+        }
+    }
+    // Wherever the one meets a proxy of the other.
+    let passes = |world: &mut World, one: usize, other: usize, table: u32| -> Vec<bool> {
+        let on = |node: usize| {
+            let at = if node == one { 0 } else { MOST + one };
+            world.manager(node).younger_proxies(at, table).any(|proxy| proxy == MOST + other)
+        };
+        (0..NODES).filter(|node| *node != other).map(on).collect()
+    };
+    let pairs = [(0, 1), (0, 2), (1, 2)];
+    for (older, younger) in pairs {
+        assert_eq!(passes(&mut world, older, younger, TABLE), [true; 2]);
+        assert_eq!(passes(&mut world, younger, older, TABLE), [false; 2]);
+        assert_eq!(passes(&mut world, older, younger, TABLE + 1), [false; 2]);
+    }
+    // Who has his lock for good waits for nobody.
+    world.manager(0).proxy(MOST + 1).unwrap().tentative = 0;
+    assert_eq!(passes(&mut world, 0, 1, TABLE), [false, true]);
+    assert_eq!(world.manager(0).in_line_since(0, TABLE), Some(Instant(1)));
+    world.manager(0).end_statement(0);
+    assert_eq!(world.manager(0).in_line_since(0, TABLE), None);
+    assert_eq!(passes(&mut world, 0, 2, TABLE), [false, true]);
+}
+
 #[test]
 fn what_a_locker_has_already_is_not_passed() {
     for (used, is_earlier, wanted, found) in [
@@ -293,7 +328,7 @@ fn what_a_locker_has_already_is_not_passed() {
         let mut world = World::new();
         assert!(world.locks_table(0, Strength::Update, used));
         if is_earlier {
-            world.manager(0).begin_statement(0, [TABLE + 1].into_iter(), Used::Not);
+            world.manager(0).begin_statement(0, [TABLE + 1].into_iter(), Used::Not, Instant(2));
         }
         assert!(!world.locks_table(1, wanted, Used::Not));
         assert_eq!(world.circle(1, 0), found, "{used:?}, {wanted:?}");

@@ -115,6 +115,38 @@ pub fn let_through(waiter: ProcNo, all: &[Seen]) -> bool {
         && lock_queue::pass(waiter, object, &passed, &lockers)
 }
 
+/// Lets a locker or a proxy share a table with another locker's proxy, if only clients stand before it who would not on
+/// one server, or who wait for a younger locker. That one may stand behind others who wait for this one.
+pub fn let_share(waiter: ProcNo, all: &[Seen]) -> bool {
+    let is_beside = all.iter().any(|one| one.at != waiter);
+    let Some(table) = lockwait::awaited_to_share(waiter).filter(|_| is_beside) else {
+        return false;
+    };
+    let (since, younger): (_, Vec<_>) = shmem::row_locks(|locks| {
+        let at = waiter as usize;
+        (locks.in_line_since(at, table), locks.younger_proxies(at, table).collect())
+    });
+    if since.is_none() && younger.is_empty() {
+        return false;
+    }
+    let lockwait::Obstacle::Line(lock, line) = lockwait::obstacle(waiter, &[]) else {
+        return false;
+    };
+    let is_later =
+        |at| since.is_some_and(|since| lockwait::waited_us(at) < proc::now().since(since));
+    let waits_for_younger =
+        |at| lockwait::next_to(at).into_iter().any(|holder| younger.contains(&(holder as usize)));
+    let is_overtaken = |&at: &ProcNo| {
+        !is_of_nodes(at) && first_at(at).is_none() && (is_later(at) || waits_for_younger(at))
+    };
+    line.iter().all(is_overtaken) && overtake(waiter, lock, line)
+}
+
+fn overtake(waiter: ProcNo, lock: pg_sys::LOCKTAG, line: Vec<ProcNo>) -> bool {
+    let overtaken: Vec<_> = line.into_iter().map(proc::pid_of).collect();
+    lock_queue::pass_at(waiter, lock, &[], &overtaken)
+}
+
 /// Lets a process that applies a transaction go before sessions that wait for clients of this node, as a VACUUM FULL.
 /// One server would not put that transaction in line, for it has the table already. Once these clients have ended
 /// nobody goes first, so the line moves on.
@@ -127,8 +159,7 @@ fn overtake_blocked_clients(worker: ProcNo) {
     let waits_anyway =
         |at: &ProcNo| is_client(*at) && lockwait::next_to(*at).into_iter().any(is_client);
     if line.iter().all(waits_anyway) {
-        let overtaken: Vec<_> = line.into_iter().map(proc::pid_of).collect();
-        lock_queue::pass_at(worker, lock, &[], &overtaken);
+        overtake(worker, lock, line);
     }
 }
 

@@ -23,6 +23,8 @@ checks!("table_locks":
     who_has_waited_finds_the_new_definition,
     who_is_waited_for_goes_first_in_a_circle,
     lockers_that_share_go_before_later_writers,
+    lockers_that_share_make_no_circle,
+    a_locker_that_shares_stays_behind_earlier_writers,
     a_commit_waits_for_nobody_in_line,
     who_only_stands_in_line_makes_no_deadlock,
     a_locker_leaves_the_line_in_a_circle,
@@ -492,20 +494,20 @@ fn lockers_that_share_go_before_later_writers(a: &Arena) -> Result<()> {
     let earlier = a.on(3)?;
     earlier.run("BEGIN; UPDATE tl_shared SET v = 1 WHERE id = 1")?;
     let (lockers, writers) = ([a.on(1)?, a.on(2)?], [a.on(1)?, a.on(2)?]);
-    let lock = "BEGIN; LOCK tl_shared IN SHARE MODE; SELECT count(*) FROM tl_shared";
-    let asked = "SELECT count(*) > 0 FROM pg_locks WHERE relation = 'tl_shared'::regclass AND mode = 'ShareLock'";
+    let lock = "BEGIN; SET LOCAL lock_timeout = '30s'; LOCK tl_shared IN SHARE MODE;
+        SELECT count(*) FROM tl_shared";
+    let both_have_it = std::sync::Barrier::new(2);
     std::thread::scope(|scope| {
         let counts = lockers.each_ref().map(|locker| {
-            scope.spawn(move || -> Result<String> {
+            scope.spawn(|| -> Result<String> {
                 let count = locker.one(lock);
+                both_have_it.wait();
                 commit(locker)?;
                 Ok(count?)
             })
         });
-        let written = until("both nodes keep writers out", Duration::from_secs(20), || {
-            Ok((a.ask(1, asked)? == "t" && a.ask(2, asked)? == "t").then_some(()))
-        })
-        .and_then(|()| {
+        let written = [1, 2].into_iter().try_for_each(|node| is_shared(a, node, "tl_shared"));
+        let written = written.and_then(|()| {
             while_waits(a, 1, &writers[0], "INSERT INTO tl_shared VALUES (11)", || {
                 let insert = "INSERT INTO tl_shared VALUES (12)";
                 Ok(while_waits(a, 2, &writers[1], insert, || commit(&earlier))?.map(drop)?)
@@ -517,9 +519,76 @@ fn lockers_that_share_go_before_later_writers(a: &Arena) -> Result<()> {
         let counts = counts.map(|count| count.join().expect("no panic"));
         written??;
         let counts = counts.into_iter().collect::<Result<Vec<_>>>()?;
-        ensure!(counts.iter().any(|count| count == "10"), "the lockers saw {counts:?} rows");
+        ensure!(counts == ["10"; 2], "the lockers saw {counts:?} rows");
         Ok(())
     })
+}
+
+/// Until somebody has or wants a table in SHARE mode on a node: both lockers, if that is the only one.
+fn is_shared(a: &Arena, node: usize, table: &str) -> Result<()> {
+    let lockers = if a.cluster.kind == Kind::Multimaster { 1 } else { 2 };
+    let asked = format!(
+        "SELECT count(*) >= {lockers} FROM pg_locks WHERE relation = '{table}'::regclass AND mode = 'ShareLock'"
+    );
+    until("the node keeps writers out", Duration::from_secs(20), || {
+        Ok((a.ask(node, &asked)? == "t").then_some(()))
+    })
+}
+
+/// Each one is held up on one node, and then stands there behind a writer who waits for the other one's proxy.
+fn lockers_that_share_make_no_circle(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    ["tl_for_one", "tl_for_two", "tl_crossed"].into_iter().try_for_each(|name| table(a, name))?;
+    let (lockers, writers) = ([a.on(1)?, a.on(2)?], [a.on(2)?, a.on(3)?]);
+    let earlier = [a.on(3)?, a.on(2)?];
+    earlier[0].run("BEGIN; UPDATE tl_for_one SET v = 1")?;
+    earlier[1].run("BEGIN; UPDATE tl_for_two SET v = 1")?;
+    let locks = |node: usize, held_up_at: &str, meanwhile: &dyn Fn() -> Result<()>| -> Result<()> {
+        let lock = format!(
+            "BEGIN; SET LOCAL lock_timeout = '30s'; LOCK {held_up_at}, tl_crossed IN SHARE MODE; COMMIT"
+        );
+        let insert = format!("INSERT INTO tl_crossed VALUES (1{node})");
+        while_waits(a, node, &lockers[node - 1], &lock, || {
+            is_shared(a, node + 1, "tl_crossed")?;
+            Ok(while_waits(a, node + 1, &writers[node - 1], &insert, meanwhile)?.map(drop)?)
+        })??;
+        Ok(())
+    };
+    // No search for deadlocks must be needed.
+    deadlock_timeout(a, Some("1h"))?;
+    let ended =
+        locks(1, "tl_for_one", &|| locks(2, "tl_for_two", &|| earlier.iter().try_for_each(commit)));
+    deadlock_timeout(a, None).and(ended)?;
+    a.expect("SELECT count(*) FROM tl_crossed", "12")
+}
+
+/// Sets it for the servers' own processes, too.
+fn deadlock_timeout(a: &Arena, value: Option<&str>) -> Result<()> {
+    let to = value.map_or_else(|| "DEFAULT".to_owned(), |value| format!("'{value}'"));
+    a.ids().into_iter().try_for_each(|id| {
+        let before = a.ask(id, "SHOW deadlock_timeout")?;
+        a.run(id, &format!("ALTER SYSTEM SET deadlock_timeout = {to}"))?;
+        a.run(id, "SELECT pg_reload_conf()")?;
+        until("the setting is read", Duration::from_secs(20), || {
+            Ok((a.ask(id, "SHOW deadlock_timeout")? != before).then_some(()))
+        })
+    })
+}
+
+fn a_locker_that_shares_stays_behind_earlier_writers(a: &Arena) -> Result<()> {
+    table(a, "tl_fair")?;
+    table(a, "tl_earlier")?;
+    let (first, writer, second) = (a.on(1)?, a.on(2)?, a.on(2)?);
+    // This one is the older locker.
+    second.run("BEGIN; LOCK tl_earlier; SET LOCAL lock_timeout = '300ms'")?;
+    first.run("BEGIN; LOCK tl_fair IN SHARE MODE")?;
+    while_waits(a, 2, &writer, "INSERT INTO tl_fair VALUES (11)", || {
+        let refused = super::value_waits::fails(&second, "LOCK tl_fair IN SHARE MODE", "55P03");
+        commit(&first).and(refused)
+    })??;
+    Ok(second.run("ROLLBACK").map(drop)?)
 }
 
 /// The process that applies a change comes to the table after those who wait for that change. That is no circle.

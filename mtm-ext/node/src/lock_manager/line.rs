@@ -7,15 +7,26 @@
 //! The servers keep the two apart: the proxies of who goes first are firm from the start, so the other one cannot pass
 //! them on his own node. If he has the table there already, they wait for him. Nobody passes who goes first, so a circle
 //! that is left is a deadlock.
+//!
+//! Lockers that share a table have that row together, and come to the servers' lines in any order. Each could stand
+//! behind a writer who waits for the other one's proxy. So the older one does not, and no search is needed.
 
 use super::proxies::{Statement, Used};
 use super::{Found, Lock, LockManager, Request, Search, Strength, table_bit};
+use mtm_core::Instant;
 
 impl LockManager<'_> {
     /// A statement of the locker at `at` is about to ask for the rows that stand for these tables.
-    pub fn begin_statement(&mut self, at: usize, tables: impl Iterator<Item = u32>, used: Used) {
+    pub fn begin_statement(
+        &mut self,
+        at: usize,
+        tables: impl Iterator<Item = u32>,
+        used: Used,
+        now: Instant,
+    ) {
         let (had, tables) = (self.count(at), tables.fold(0, |all, one| all | table_bit(one)));
-        self.places[at].tables.statement = Some(Statement { had, tables, used, goes_first: false });
+        self.places[at].tables.statement =
+            Some(Statement { had, tables, used, since: now, goes_first: false });
     }
 
     /// It has ended, or is rolled back.
@@ -34,6 +45,24 @@ impl LockManager<'_> {
         self.places.get(at).is_some_and(|place| {
             place.tables.statement.is_some_and(is_its)
                 || place.tables.proxy.is_some_and(|proxy| proxy.locker.goes_first)
+        })
+    }
+
+    /// Since when the locker at `at` would stand in line for this table on one server, if its statement locks it.
+    pub fn in_line_since(&self, at: usize, table: u32) -> Option<Instant> {
+        let statement = self.places.get(at)?.tables.statement?;
+        (statement.tables & table_bit(table) != 0).then_some(statement.since)
+    }
+
+    /// The proxies that have this table tentatively for a younger locker than the one at `at`, or that of the proxy there.
+    /// Who shares it with them goes before those who wait for them.
+    pub fn younger_proxies(&self, at: usize, table: u32) -> impl Iterator<Item = usize> {
+        let own = self.places.get(at).and_then(|place| match place.tables.proxy {
+            Some(proxy) => Some(proxy.locker.ticket),
+            None => self.in_line_since(at, table).and(place.tables.locker).map(|(own, _)| own),
+        });
+        self.proxies().filter_map(move |(other, proxy)| {
+            (own? < proxy.locker.ticket && proxy.is_tentative(table)).then_some(other)
         })
     }
 

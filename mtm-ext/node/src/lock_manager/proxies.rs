@@ -11,7 +11,7 @@
 use super::{
     Found, LockManager, LockMessage, Passed, Request, Search, Searches, Ticket, first_hops,
 };
-use mtm_core::{Gid, NodeSet};
+use mtm_core::{Gid, Instant, NodeSet};
 
 /// The clock of soft searches: nobody's ticket is later, so nobody ends them.
 const SOFT: u64 = u64::MAX;
@@ -96,7 +96,7 @@ pub enum Met {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Part {
     /// The name of its transaction as a locker, and where that has proxies.
-    locker: Option<(Ticket, NodeSet)>,
+    pub(super) locker: Option<(Ticket, NodeSet)>,
     awaits: Option<Awaits>,
     pub(super) statement: Option<Statement>,
     pub(super) proxy: Option<Proxy>,
@@ -121,6 +121,7 @@ pub(super) struct Statement {
     /// The [`table_bit`]s of what it locks.
     pub(super) tables: u64,
     pub(super) used: Used,
+    pub(super) since: Instant,
     pub(super) goes_first: bool,
 }
 

@@ -91,7 +91,7 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
         return;
     }
     let places: Vec<_> = targets.iter().map(|target| (target.place.clone(), target.kind)).collect();
-    let used = used(&targets);
+    let (used, begun) = (used(&targets), proc::now());
     let (mut since_waits, mut unreached) = (None, Unreached::default());
     LOCKS.set(true);
     loop {
@@ -108,6 +108,7 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
                 me(),
                 targets.iter().map(|target| target.object.1.to_u32()),
                 used,
+                begun,
             );
             locks.begin_locking(me(), members)
         });

@@ -13,6 +13,7 @@ checks!("temporary_names":
     types_of_temporary_columns,
     functions_that_read_temporary_tables,
     roles_go_despite_temporary_schemas,
+    what_another_nodes_session_needs_stays,
 );
 
 fn schemas_are_each_nodes_own(a: &Arena) -> Result<()> {
@@ -181,4 +182,27 @@ fn roles_go_despite_temporary_schemas(a: &Arena) -> Result<()> {
     all_online(a)?;
     a.expect("SELECT to_regrole('tn_owner') IS NULL", "t")?;
     a.run(2, "DROP ROLE tn_giver").map(drop)
+}
+
+/// No new try would help, so it is no 40001.
+fn what_another_nodes_session_needs_stays(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE tn_needed(id serial PRIMARY KEY, v int); CREATE TYPE tn_sort AS ENUM ();
+         CREATE FUNCTION tn_one() RETURNS int RETURN 1",
+    )?;
+    let (dropper, other) = (a.on(1)?, a.on(2)?);
+    for (needs, drop) in [
+        ("CREATE TEMP VIEW tn_needs AS TABLE tn_needed", "DROP TABLE tn_needed"),
+        ("CREATE TEMP VIEW tn_needs AS TABLE tn_needed", "ALTER TABLE tn_needed DROP v"),
+        ("CREATE TEMP TABLE tn_needs (LIKE tn_needed INCLUDING DEFAULTS)", "DROP TABLE tn_needed"),
+        ("CREATE TEMP TABLE tn_needs (v tn_sort)", "DROP TYPE tn_sort"),
+        ("CREATE TEMP TABLE tn_needs (v int DEFAULT tn_one())", "DROP FUNCTION tn_one"),
+    ] {
+        other.run(needs)?;
+        fails(&dropper, drop, "2BP01")?;
+        other.run("DISCARD TEMP")?;
+    }
+    dropper.run("DROP TABLE tn_needed; DROP TYPE tn_sort; DROP FUNCTION tn_one")?;
+    Ok(())
 }

@@ -12,6 +12,7 @@
 //! deed 3 page added:   number of the page u32 | its bytes
 //! deed 4 page changed: the same
 //! deed 5 page removed: number of the page u32
+//! deed 6 written:      nothing
 //! ```
 //! Nodes that know older versions only refuse it.
 
@@ -36,6 +37,8 @@ pub enum Deed {
     Changed(i32, Vec<u8>),
     /// The page is gone.
     Removed(i32),
+    /// It was written before it was dropped. Nothing is left of that but what the transaction has made of it.
+    Written,
 }
 
 /// A large object, by its OID, which is the same on all nodes, and what was done.
@@ -75,6 +78,7 @@ pub fn encode(changes: &[Change]) -> Vec<u8> {
                 w.u8(5);
                 w.u32(page.cast_unsigned());
             }
+            Deed::Written => w.u8(6),
         }
     })
 }
@@ -99,10 +103,15 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Change>, DecodeError> {
             3 => Deed::Added(r.u32()?.cast_signed(), r.bytes()?.to_vec()),
             4 => Deed::Changed(r.u32()?.cast_signed(), r.bytes()?.to_vec()),
             5 => Deed::Removed(r.u32()?.cast_signed()),
+            6 => Deed::Written,
             _ => return Err(unknown),
         };
         Ok(Change { object, deed })
     })
+}
+
+fn is_of_page(change: &Change) -> bool {
+    matches!(change.deed, Deed::Added(..) | Deed::Changed(..) | Deed::Removed(_))
 }
 
 /// What was done to pages, as a blob of [`crate::row`] about the server's catalog of them: so two nodes that
@@ -112,8 +121,7 @@ pub fn rows(changes: &[Change]) -> Option<Vec<u8>> {
     /// OIDs of the server's types `oid`, `int4` and `bytea`, and of `pg_largeobject`.
     const TYPES: [u32; 3] = [26, 23, 17];
     const CATALOG: u32 = 2613;
-    let is_page = |change: &Change| !matches!(change.deed, Deed::Created(_) | Deed::Dropped);
-    if !changes.iter().any(is_page) {
+    if !changes.iter().any(is_of_page) {
         return None;
     }
     let names: [&[u8]; 3] = [b"loid", b"pageno", b"data"];
@@ -129,7 +137,7 @@ pub fn rows(changes: &[Change]) -> Option<Vec<u8>> {
     w.described(&description);
     for Change { object, deed } in changes {
         let (mut to, page, bytes) = match deed {
-            Deed::Created(_) | Deed::Dropped => continue,
+            Deed::Created(_) | Deed::Dropped | Deed::Written => continue,
             Deed::Added(page, bytes) => (w.insert(0, 3), page, Some(bytes)),
             Deed::Changed(page, bytes) => {
                 w.update(0);
@@ -162,6 +170,7 @@ mod tests {
         let deed = prop_oneof![
             bytes().prop_map(Deed::Created),
             Just(Deed::Dropped),
+            Just(Deed::Written),
             (any::<i32>(), bytes()).prop_map(|(page, bytes)| Deed::Added(page, bytes)),
             (any::<i32>(), bytes()).prop_map(|(page, bytes)| Deed::Changed(page, bytes)),
             any::<i32>().prop_map(Deed::Removed),
@@ -213,7 +222,7 @@ mod tests {
         #[test]
         fn pages_become_rows_in_their_order(changes in vec(any_change(), 0..12)) {
             let mut pages = changes.clone();
-            pages.retain(|change| !matches!(change.deed, Deed::Created(_) | Deed::Dropped));
+            pages.retain(|change| !matches!(change.deed, Deed::Created(_) | Deed::Dropped | Deed::Written));
             let blob = rows(&changes).unwrap_or_default();
             let mut messages = RowReader::new(&blob).map(|message| message.expect("just written"));
             if let Some(first) = messages.next() {

@@ -36,6 +36,8 @@ struct Noted {
     since: Option<Lsn>,
     /// The objects that it has made, each with the depth of the subtransaction to which it belongs.
     made: Vec<(u32, u32)>,
+    /// Those that it has dropped on all nodes, perhaps in a part that was rolled back.
+    dropped: BTreeSet<u32>,
     /// From where on the log may have pages of a function that each node calls by itself.
     unseen: Option<Lsn>,
     /// Numbers that an ordinary role has chosen, perhaps in a part that was rolled back.
@@ -328,6 +330,7 @@ pub fn dropped(object: Oid) {
     if !replicates {
         return writes_past_cluster::writes();
     }
+    noted(|noted| noted.dropped.insert(object.to_u32()));
     write(&[Change { object: object.to_u32(), deed: Deed::Dropped }]);
 }
 
@@ -373,7 +376,7 @@ pub fn announce() {
     if NOTED.with_borrow(|noted| noted.since.is_none()) {
         return;
     }
-    let Noted { since: Some(since), made, .. } = noted(core::mem::take) else { return };
+    let Noted { since: Some(since), made, dropped, .. } = noted(core::mem::take) else { return };
     let counts = ddl::replicates() || writes_past_cluster::is_past();
     if xact::full_xid().is_none() || !counts || !are_known() {
         return;
@@ -383,7 +386,7 @@ pub fn announce() {
     // own functions.
     unsafe {
         let table = pg_sys::table_open(PAGES, pg_sys::RowExclusiveLock as i32);
-        announce_pages(table, since, &made);
+        announce_pages(table, since, &made, &dropped);
         pg_sys::table_close(table, pg_sys::NoLock as i32);
     }
 }
@@ -397,22 +400,29 @@ struct Page {
     is: bool,
 }
 
-/// Says it, where the objects are on all nodes. This transaction has `made` some.
+/// Says it, where the objects are on all nodes. This transaction has `made` some, and `dropped` some.
 ///
 /// # Safety
 /// `table` is the open catalog of pages.
-unsafe fn announce_pages(table: pg_sys::Relation, since: Lsn, made: &BTreeSet<u32>) {
+unsafe fn announce_pages(
+    table: pg_sys::Relation,
+    since: Lsn,
+    made: &BTreeSet<u32>,
+    dropped: &BTreeSet<u32>,
+) {
     // SAFETY: the caller's promise.
     let blocks = blocks(since, unsafe { compat::file_of(table) });
     let mut pages: BTreeMap<(u32, i32), Page> = BTreeMap::new();
+    let mut gone = None;
     for block in &blocks {
         // SAFETY: the caller's promise; the rows are the catalog's.
         unsafe {
             each_row(table, *block, |row| {
-                // One that is ours from its beginning to its end was never seen.
                 match ours(row) {
                     (true, false) => pages.entry(name(row)).or_default().is = true,
                     (false, true) => pages.entry(name(row)).or_default().was = true,
+                    // Only this transaction has seen it, but perhaps in the function of an index.
+                    (true, true) if dropped.contains(&name(row).0) => gone = Some(name(row).0),
                     _ => {}
                 }
             });
@@ -457,6 +467,9 @@ unsafe fn announce_pages(table: pg_sys::Relation, since: Lsn, made: &BTreeSet<u3
     }
     for ((object, number), _) in pages.iter().filter(|(_, page)| page.was && !page.is) {
         changes.add(*object, Deed::Removed(*number));
+    }
+    if let Some(object) = gone {
+        changes.add(object, Deed::Written);
     }
     changes.write();
 }
@@ -629,6 +642,7 @@ pub fn apply(payload: &[u8]) {
             Deed::Dropped if ddl::is_object_here(PAGES, object) => {}
             Deed::Dropped => call(pg_sys::F_LO_UNLINK, object),
             _ if !ddl::replays() && has_read() => refuse_late_pages(object),
+            Deed::Written => {}
             _ if locked.replace(object) == Some(object) => {}
             _ => prepare_writing(object),
         }

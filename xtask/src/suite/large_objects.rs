@@ -460,11 +460,27 @@ fn no_index_is_made_of_pages_that_are_yet_to_come(a: &Arena) -> Result<()> {
         super::value_waits::fails(&session, both, "0A000")?;
     }
     let object = session.one("SELECT lo_from_bytea(0, 'fresh')")?;
-    session.run(&format!("INSERT INTO lo_searched VALUES (1, {object})"))?;
+    let (insert, unlink) = (
+        format!("INSERT INTO lo_searched VALUES (1, {object})"),
+        format!("SELECT lo_unlink({object})"),
+    );
+    // Pages that are gone again by the commit.
+    for sql in [
+        format!("{both}; SELECT lo_unlink(424242)"),
+        format!("{both}; SELECT lo_unlink(424242); SELECT lo_create(424242)"),
+        format!("SELECT lo_put({object}, 0, 'stale'); {insert}; {unlink}"),
+    ] {
+        super::value_waits::fails(&session, &sql, "0A000")?;
+    }
+    // As a trigger does with the object that a row has had.
+    let replaced = session.one("SELECT lo_from_bytea(0, 'old')")?;
+    session.run(&format!("{insert}; SELECT lo_unlink({replaced})"))?;
     a.expect(
         "SET enable_seqscan = off; SELECT id FROM lo_searched WHERE lo_words(body) = 'fresh'",
         "1",
     )?;
+    // No index reads this one.
+    session.run("SELECT lo_from_bytea(424242, 'scratch'); SELECT lo_unlink(424242)")?;
     a.run(1, "DROP TABLE lo_searched").map(drop)
 }
 

@@ -9,7 +9,7 @@ use crate::guc;
 use crate::pg::catalog::names;
 use crate::pg::{lockwait, xact};
 use crate::transaction::{single_statement, writes_past_cluster};
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use mtm_core::sequence::Position;
 use mtm_logrep::ddl::Message;
 use pgrx::pg_sys;
@@ -21,9 +21,17 @@ thread_local! {
     static UNTOLD: RefCell<BTreeMap<u32, Position>> = const { RefCell::new(BTreeMap::new()) };
     /// Those of which the present transaction tells them.
     static TELLS: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
+    /// A part of that was rolled back, and its locks are gone.
+    static HAS_LOST_LOCKS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// A subtransaction is rolled back.
+pub(crate) fn part_rolled_back() {
+    HAS_LOST_LOCKS.set(true);
 }
 
 pub(super) fn transaction_ended(committed: bool) {
+    HAS_LOST_LOCKS.set(false);
     let told = TELLS.take();
     if committed {
         for sequence in told {
@@ -61,7 +69,7 @@ fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
         writes_past_cluster::writes();
     }
     crate::ddl::watched::check_setval();
-    if has_looked_at(sequence)
+    if may_have_looked_at(sequence)
         && !(replicates() && is_permanent_sequence(sequence) && is_forward(sequence, at))
     {
         // No rollback takes it back, so a second execution would see something else.
@@ -77,11 +85,11 @@ fn setval(sequence: pg_sys::Oid, at: Position) -> i64 {
     at.last
 }
 
-/// Whether this transaction has read a sequence or drawn from it, by the lock that stays of that.
-fn has_looked_at(sequence: pg_sys::Oid) -> bool {
-    [pg_sys::AccessShareLock, pg_sys::RowExclusiveLock]
-        .into_iter()
-        .any(|mode| lockwait::holds((pg_sys::RelationRelationId, sequence), mode.cast_signed()))
+/// Whether this transaction may have read a sequence or drawn from it, by the lock that stays of that.
+fn may_have_looked_at(sequence: pg_sys::Oid) -> bool {
+    let holds =
+        |mode: u32| lockwait::holds((pg_sys::RelationRelationId, sequence), mode.cast_signed());
+    HAS_LOST_LOCKS.get() || holds(pg_sys::AccessShareLock) || holds(pg_sys::RowExclusiveLock)
 }
 
 /// Whether it is as if others had drawn values.

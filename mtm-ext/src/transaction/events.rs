@@ -140,6 +140,7 @@ extern "C-unwind" fn subxact_event(
             write_locks::part_ended(true);
             custom_settings::part_rolled_back();
             replica_mode::part_rolled_back();
+            sequences::part_rolled_back();
             ddl::lock_holders::part_rolled_back(mine);
             (callbacks().part_ended)(true);
         }

@@ -146,7 +146,7 @@ fn what_must_not_be_done_twice(a: &Arena) -> Result<()> {
     table(a, "str_once")?;
     a.run(
         1,
-        "CREATE SEQUENCE str_once_seq; CREATE TABLE str_once_c (id int);
+        "CREATE SEQUENCE str_once_seq MINVALUE -100000 START 1; CREATE TABLE str_once_c (id int);
          CREATE FUNCTION str_fetches(k refcursor, OUT i int) LANGUAGE plpgsql AS 'BEGIN FETCH k INTO i; END';
          CREATE FUNCTION str_in_c() RETURNS trigger LANGUAGE c AS '$libdir/autoinc', 'autoinc';
          CREATE TRIGGER in_c BEFORE INSERT ON str_once_c FOR EACH ROW EXECUTE FUNCTION str_in_c(id, str_once_seq)",
@@ -168,6 +168,15 @@ fn what_must_not_be_done_twice(a: &Arena) -> Result<()> {
         (
             "",
             format!("{update} AND nextval('str_once_seq') + setval('str_once_seq', 1, false) > 0"),
+        ),
+        (
+            "",
+            format!(
+                "DO 'DECLARE was int8; BEGIN
+                   BEGIN SELECT last_value INTO was FROM str_once_seq; RAISE no_data_found;
+                   EXCEPTION WHEN no_data_found THEN END;
+                   PERFORM setval(''str_once_seq'', was - 1); {update}; END'"
+            ),
         ),
         (
             "",

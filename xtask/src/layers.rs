@@ -284,6 +284,7 @@ fn run_layer(layer: Layer, options: &Options, logs: &Logs) -> Result<Option<Tall
             let mut docs = Command::new(&cargo);
             docs.args(["doc", "-q", "--no-deps"]).env("RUSTDOCFLAGS", "-Dwarnings");
             tally.add(observe(docs, logs, "unit-docs")?);
+            tally.add(fuzzers_compile(&cargo, logs)?);
             Ok(Some(tally))
         }
         Layer::Loom => {
@@ -366,6 +367,20 @@ fn run_layer(layer: Layer, options: &Options, logs: &Logs) -> Result<Option<Tall
             crate::suite::run(&plan(options, filter)?).map(Some)
         }
     }
+}
+
+/// They are workspaces of their own, which nothing else builds.
+fn fuzzers_compile(cargo: &str, logs: &Logs) -> Result<Tally> {
+    let (mut tally, target) = (Tally::default(), repository().join("target/fuzz"));
+    for library in ["mtm-dmq", "mtm-generations", "mtm-logrep", "mtm-paxos"] {
+        let mut check = Command::new(cargo);
+        check.args(["check", "-q", "--locked", "--manifest-path"]);
+        check.arg(format!("{library}/fuzz/Cargo.toml")).env("CARGO_TARGET_DIR", &target);
+        // Nothing is linked, so libFuzzer need not be compiled, nor be there.
+        check.env("CUSTOM_LIBFUZZER_PATH", target.join("libfuzzer.a"));
+        tally.add(observe(check, logs, &format!("unit-fuzzers-{library}"))?);
+    }
+    Ok(tally)
 }
 
 fn plan(options: &Options, filter: Vec<String>) -> Result<Plan> {

@@ -97,7 +97,8 @@ fn compile(package: &str, target: &str, profile: Profile) -> Result<Vec<PathBuf>
     command.current_dir(repository()).args(["build", "--package", package]);
     command.args(["--message-format", "json-render-diagnostics"]);
     if profile == Profile::Release {
-        command.arg("--release");
+        // Either would turn off the `incremental` of Cargo.toml, and give another library.
+        command.arg("--release").env_remove("CI").env_remove("CARGO_INCREMENTAL");
     } else {
         // Optimizing across units would compile most of the extension again after each change.
         command.env("CARGO_PROFILE_DEV_LTO", "off");

@@ -44,7 +44,8 @@ unsafe extern "C-unwind" fn start(desc: *mut pg_sys::QueryDesc, flags: c_int) {
             crate::ddl::note_query_in_rewrites((*desc).plannedstmt);
             group_record::note_query((*desc).plannedstmt);
         }
-        if !only_explains {
+        let plan = &*(*desc).plannedstmt;
+        if !(plan.resultRelations.is_null() && plan.rowMarks.is_null() || only_explains) {
             ask_first(desc);
         }
     }
@@ -73,13 +74,7 @@ unsafe extern "C-unwind" fn check_rights(plan: *const pg_sys::PlannedStmt) {
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn ask_first(desc: *mut pg_sys::QueryDesc) {
     // SAFETY: a query that is about to run.
-    unsafe {
-        let plan = (*desc).plannedstmt;
-        let takes = !(*plan).resultRelations.is_null() || !(*plan).rowMarks.is_null();
-        if takes {
-            row_wait::watch(desc);
-        }
-    }
+    unsafe { row_wait::watch(desc) }
 }
 
 /// Lets the nodes that lock rows of a query pass [`lock_rows`].

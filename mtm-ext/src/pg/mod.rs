@@ -48,6 +48,7 @@ pub mod sqlrun;
 pub mod sweep;
 pub mod sys;
 pub mod timeouts;
+pub mod unguarded;
 pub mod waitset;
 pub mod wal;
 pub mod walscan;

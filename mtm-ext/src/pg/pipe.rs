@@ -1,6 +1,6 @@
 //! A backend turned into a message pipe: the receiving end of a peer's sender.
 
-use super::sys;
+use super::{sys, unguarded};
 use crate::pg::compat;
 use pgrx::pg_sys;
 
@@ -113,7 +113,7 @@ pub fn wait(timeout_us: u64) {
         pg_sys::ModifyWaitEvent(set, SOCKET, readable, core::ptr::null_mut());
         let timeout = timeout.unwrap_or(core::ffi::c_long::MAX);
         pg_sys::WaitEventSetWait(set, timeout, &raw mut event, 1, pg_sys::PG_WAIT_EXTENSION);
-        pg_sys::ResetLatch(pg_sys::MyLatch);
+        unguarded::ResetLatch(pg_sys::MyLatch);
     }
     super::proc::serve_server();
 }

@@ -1,6 +1,6 @@
 //! Processes of this server: latches, pids, clocks, interrupts.
 
-use super::compat;
+use super::{compat, unguarded};
 use core::ffi::{c_int, c_long};
 use mtm_core::Instant;
 use pgrx::pg_sys;
@@ -42,7 +42,7 @@ pub fn wake(procno: ProcNo) {
     unsafe {
         let header = pg_sys::ProcGlobal;
         if procno >= 0 && (procno as u32) < (*header).allProcCount {
-            pg_sys::SetLatch(&raw mut (*(*header).allProcs.add(procno as usize)).procLatch);
+            unguarded::SetLatch(&raw mut (*(*header).allProcs.add(procno as usize)).procLatch);
         }
     }
 }
@@ -126,7 +126,7 @@ fn wait_as(event: u32, interest: Option<Interest>, timeout_us: Option<u64>) -> W
     let latch = got & pg_sys::WL_LATCH_SET != 0;
     if latch {
         // SAFETY: our own latch.
-        unsafe { pg_sys::ResetLatch(pg_sys::MyLatch) };
+        unsafe { unguarded::ResetLatch(pg_sys::MyLatch) };
     }
     serve_server();
     let socket = got & (pg_sys::WL_SOCKET_READABLE | pg_sys::WL_SOCKET_WRITEABLE) != 0;
@@ -185,7 +185,7 @@ pub fn wait_committed(timeout_us: u64) -> bool {
     } as u32;
     if got & pg_sys::WL_LATCH_SET != 0 {
         // SAFETY: our own latch.
-        unsafe { pg_sys::ResetLatch(pg_sys::MyLatch) };
+        unsafe { unguarded::ResetLatch(pg_sys::MyLatch) };
     }
     serve_server();
     got & pg_sys::WL_POSTMASTER_DEATH == 0

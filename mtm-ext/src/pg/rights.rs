@@ -1,5 +1,6 @@
 //! Who the session's user is, and what he may do.
 
+use super::unguarded;
 use core::cell::Cell;
 use core::ffi::CStr;
 use pgrx::IntoDatum;
@@ -194,14 +195,14 @@ impl User {
     pub fn current() -> Self {
         let mut user = Self(pg_sys::InvalidOid, 0);
         // SAFETY: pointers to our variables.
-        unsafe { pg_sys::GetUserIdAndSecContext(&raw mut user.0, &raw mut user.1) };
+        unsafe { unguarded::GetUserIdAndSecContext(&raw mut user.0, &raw mut user.1) };
         user
     }
 
     /// Acts as this one from now on. The end of a transaction that fails does the same.
     pub fn resume(self) {
         // SAFETY: what was so before.
-        unsafe { pg_sys::SetUserIdAndSecContext(self.0, self.1) };
+        unsafe { unguarded::SetUserIdAndSecContext(self.0, self.1) };
     }
 
     /// Somebody who may do what everybody may. No role has this number or ever gets it, so nothing can be granted to

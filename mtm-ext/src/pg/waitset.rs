@@ -3,6 +3,7 @@
 
 use super::conn::Conn;
 use super::proc::Woken;
+use super::unguarded;
 use crate::pg::compat;
 use core::ffi::{c_int, c_long};
 use pgrx::pg_sys;
@@ -160,7 +161,7 @@ impl WaitSet {
         let latch = seen & pg_sys::WL_LATCH_SET != 0;
         if latch {
             // SAFETY: our own latch.
-            unsafe { pg_sys::ResetLatch(pg_sys::MyLatch) };
+            unsafe { unguarded::ResetLatch(pg_sys::MyLatch) };
         }
         super::proc::serve_server();
         let socket = seen & (READABLE | pg_sys::WL_SOCKET_WRITEABLE) != 0;

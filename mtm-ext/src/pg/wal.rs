@@ -1,5 +1,6 @@
 //! Positions in the write-ahead log.
 
+use super::unguarded;
 use mtm_core::Lsn;
 use pgrx::pg_sys;
 
@@ -18,7 +19,7 @@ pub fn timeline() -> u32 {
 /// End of what is durable.
 pub fn flushed() -> Lsn {
     // SAFETY: reads shared memory; a null time line is not wanted.
-    Lsn(unsafe { pg_sys::GetFlushRecPtr(core::ptr::null_mut()) })
+    Lsn(unsafe { unguarded::GetFlushRecPtr(core::ptr::null_mut()) })
 }
 
 /// End of this process' last commit record, which need not be durable.

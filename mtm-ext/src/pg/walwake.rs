@@ -7,7 +7,7 @@
 //! they skip those records with the next announcement, or at the latest [`WAKE_EVERY_US`] later as
 //! long as the load goes on, so that little is left to skip when an announcement is waited for.
 
-use super::{compat, proc, shmem, wal};
+use super::{compat, proc, shmem, unguarded, wal};
 use core::cell::Cell;
 use core::ffi::c_int;
 use core::sync::atomic::Ordering;
@@ -79,7 +79,8 @@ pub fn position_is_known() {
     unsafe {
         let mine = pg_sys::MyWalSnd;
         if pg_sys::am_walsender && !mine.is_null() {
-            (&raw mut (*mine).write).write_volatile(pg_sys::GetFlushRecPtr(core::ptr::null_mut()));
+            (&raw mut (*mine).write)
+                .write_volatile(unguarded::GetFlushRecPtr(core::ptr::null_mut()));
         }
     }
 }

@@ -8,7 +8,7 @@ use super::shared::{
 use super::state::{Current, Kept, Plugin};
 use super::{group, locks, stream};
 use crate::pg::reorder_buffer as flags;
-use crate::pg::{shmem, walwake};
+use crate::pg::{shmem, unguarded, walwake};
 use crate::rows::{Encoded, Unshippable};
 use core::ffi::{CStr, c_char, c_int};
 use mtm_core::{Gid, Lsn};
@@ -233,7 +233,7 @@ pub(super) unsafe fn replay_one(ctx: Context, txn: Txn, gid: Gid, lsn: Lsn, chil
     unsafe {
         let (reorder, xid) = ((*ctx).reorder, (*txn).xid);
         let context = pg_sys::CurrentMemoryContext;
-        let now = pg_sys::GetCurrentTimestamp();
+        let now = unguarded::GetCurrentTimestamp();
         if !pg_sys::ReorderBufferRememberPrepareInfo(reorder, xid, lsn.0, lsn.0, now, 0, 0) {
             return;
         }

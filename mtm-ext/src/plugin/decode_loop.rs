@@ -10,7 +10,7 @@
 //! behind by what one turn decodes at most; a peer that is told an older place confirms less.
 
 use super::{Context, moves, tried_rows};
-use crate::pg::proc;
+use crate::pg::{proc, unguarded};
 use core::cell::Cell;
 use core::ffi::c_char;
 use pgrx::pg_sys;
@@ -28,7 +28,6 @@ mod server {
     use super::{Context, c_char, pg_sys};
 
     unsafe extern "C-unwind" {
-        pub(super) fn GetFlushRecPtr(timeline: *mut pg_sys::TimeLineID) -> pg_sys::XLogRecPtr;
         pub(super) fn XLogReadRecord(
             reader: *mut pg_sys::XLogReaderState,
             error: *mut *mut c_char,
@@ -109,7 +108,7 @@ unsafe fn decode(core: Option<Decode>, ctx: Context, buffer: *mut pg_sys::XLogRe
         }
         STREAM.set(core::ptr::null_mut());
         let reader = (*ctx).reader;
-        let flushed = server::GetFlushRecPtr(core::ptr::null_mut());
+        let flushed = unguarded::GetFlushRecPtr(core::ptr::null_mut());
         let until = proc::now().plus_us(TURN_US);
         let place = || (*reader).EndRecPtr;
         let mut looked = place();

@@ -1,5 +1,6 @@
 //! The commit record: how it is written, and marks that a transaction's records carry.
 
+use crate::pg::unguarded;
 use crate::transaction::other_databases;
 use core::cell::Cell;
 use mtm_core::Lsn;
@@ -94,7 +95,7 @@ pub fn has_origin() -> bool {
 /// Marks the records that end transactions as ours, for the output plugin.
 pub fn mark_origin(announcement: Lsn) {
     // SAFETY: reads the clock. Redo takes it for the time of the commit.
-    let timestamp = unsafe { pg_sys::GetCurrentTimestamp() };
+    let timestamp = unsafe { unguarded::GetCurrentTimestamp() };
     // With DoNotReplicateId core tracks no progress.
     Origin { id: DO_NOT_REPLICATE, lsn: announcement.0, timestamp }.mark();
 }

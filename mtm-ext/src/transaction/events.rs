@@ -148,7 +148,7 @@ extern "C-unwind" fn subxact_event(
     }
 }
 
-#[pgrx::pg_guard]
+/// A plain frame: the server calls it for each phase and each portal, and few of these calls matter.
 extern "C-unwind" fn resources_released(
     phase: pg_sys::ResourceReleasePhase::Type,
     is_commit: bool,
@@ -156,14 +156,21 @@ extern "C-unwind" fn resources_released(
     _arg: *mut c_void,
 ) {
     let last = phase == pg_sys::ResourceReleasePhase::RESOURCE_RELEASE_AFTER_LOCKS;
-    if last && is_top_level {
+    if last && (is_top_level || !is_commit) {
+        locks_released(is_commit, is_top_level);
+    }
+}
+
+#[pgrx::pg_guard]
+extern "C-unwind" fn locks_released(is_commit: bool, is_top_level: bool) {
+    if is_top_level {
         if is_commit {
             (callbacks().locks_released)();
         }
         write_locks::transaction_ended();
         ddl::lock_holders::locks_released();
         (callbacks().advisory_released)();
-    } else if last && !is_commit {
+    } else {
         (callbacks().advisory_unlocked)();
     }
 }

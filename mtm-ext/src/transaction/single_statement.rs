@@ -5,7 +5,7 @@ use crate::guc;
 use crate::locks::advisory;
 use crate::pg::held_answer::{self, Held};
 use crate::pg::parse::{bytes, elements};
-use crate::pg::{compat, pipe, session, xact};
+use crate::pg::{compat, pipe, session, unguarded, xact};
 use core::cell::Cell;
 use core::ffi::{CStr, c_char, c_int};
 use core::ptr;
@@ -123,7 +123,7 @@ unsafe fn may_be_repeated(plan: *const pg_sys::PlannedStmt) -> bool {
         may_write
             && guc::STATEMENT_RETRIES.get() > 0
             && pg_sys::whereToSendOutput == pg_sys::CommandDest::DestRemote
-            && !pg_sys::IsTransactionBlock()
+            && !unguarded::IsTransactionBlock()
             // A cursor of a function with its owner's rights, which has the client's text.
             && !pg_sys::InLocalUserIdChange()
             && xact::full_xid().is_none()

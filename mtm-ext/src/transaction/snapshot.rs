@@ -13,7 +13,7 @@ use super::{runtime_keys, statement_hooks, values_lists};
 use crate::guc;
 use crate::pg::callbacks::Postponed;
 use crate::pg::parse::{cells, is_explain_analyze, look_up, written_relations};
-use crate::pg::{callbacks, catalog, next_hook, rights, shmem, sqlrun, timeouts};
+use crate::pg::{callbacks, catalog, next_hook, rights, shmem, sqlrun, timeouts, unguarded};
 use crate::rows::lookups::{self, Places};
 use core::cell::{Cell, RefCell};
 use core::ffi::{CStr, c_int};
@@ -131,7 +131,7 @@ fn has_news() -> bool {
 
 fn statement_start() -> pg_sys::TimestampTz {
     // SAFETY: reads a variable of this process.
-    unsafe { pg_sys::GetCurrentStatementStartTimestamp() }
+    unsafe { unguarded::GetCurrentStatementStartTimestamp() }
 }
 
 #[pgrx::pg_guard]
@@ -275,10 +275,10 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
             // It has a copy for each query of a rule, and another one than the arguments of an EXECUTE.
             _ => is_explain_analyze(statement).then_some(Reads::ALL),
         };
-        if !pg_sys::ActiveSnapshotSet() {
+        if !unguarded::ActiveSnapshotSet() {
             return;
         }
-        let snapshot = pg_sys::GetActiveSnapshot();
+        let snapshot = unguarded::GetActiveSnapshot();
         if !keeps
             && copies_its_snapshot(statement)
             && (*snapshot).snapXactCompletionCount < ORIGINAL
@@ -330,11 +330,11 @@ unsafe fn executed<'a>(statement: *const pg_sys::Node) -> Option<&'a pg_sys::Exe
 pub(crate) fn before_function(function: pg_sys::Oid) {
     // SAFETY: variables of this process; the server holds the active snapshot.
     unsafe {
-        if !pg_sys::ActiveSnapshotSet() {
+        if !unguarded::ActiveSnapshotSet() {
             return;
         }
         let (snapshot, keeps) =
-            (pg_sys::GetActiveSnapshot(), statement_hooks::keeps_its_snapshot());
+            (unguarded::GetActiveSnapshot(), statement_hooks::keeps_its_snapshot());
         if (keeps || OF_LARGE_OBJECTS.contains(&function.to_u32()))
             && pg_sys::ActivePortal.is_null()
         {
@@ -416,7 +416,7 @@ unsafe fn may_lack(snapshot: pg_sys::Snapshot) -> bool {
     // SAFETY: the caller's promise.
     has_news()
         && is_clients()
-        && unsafe { !pg_sys::IsInParallelMode() && !(*snapshot).takenDuringRecovery }
+        && unsafe { !unguarded::IsInParallelMode() && !(*snapshot).takenDuringRecovery }
 }
 
 /// # Safety
@@ -458,8 +458,8 @@ unsafe fn bring_up_to_date(snapshot: pg_sys::Snapshot, keeps: bool, rows: &Reads
         if keeps {
             let first = pg_sys::GetTransactionSnapshot();
             renew(first, &contents, overflowed);
-            if pg_sys::ActiveSnapshotSet() && pg_sys::GetActiveSnapshot() != snapshot {
-                renew(pg_sys::GetActiveSnapshot(), &contents, overflowed);
+            if unguarded::ActiveSnapshotSet() && unguarded::GetActiveSnapshot() != snapshot {
+                renew(unguarded::GetActiveSnapshot(), &contents, overflowed);
             }
         } else if let Some(postponed) = waited.postponed.filter(|_| *rows != Reads::ALL) {
             partial_snapshots::note(snapshot, Partial { postponed, next });

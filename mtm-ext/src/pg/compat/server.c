@@ -36,6 +36,7 @@
 #include "libpq/be-fsstubs.h"
 #include "libpq/libpq-be.h"
 #include "libpq/libpq.h"
+#include "miscadmin.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/planner.h"
 #include "parser/parse_utilcmd.h"
@@ -44,6 +45,7 @@
 #include "postmaster/bgwriter.h"
 #include "postmaster/interrupt.h"
 #include "replication/decode.h"
+#include "replication/logicalworker.h"
 #include "replication/message.h"
 #include "replication/walsender_private.h"
 #include "storage/lmgr.h"
@@ -58,6 +60,7 @@
 #include "utils/multirangetypes.h"
 #include "utils/partcache.h"
 #include "utils/relmapper.h"
+#include "utils/snapmgr.h"
 #include "utils/timeout.h"
 
 #undef printf

@@ -111,8 +111,12 @@ pub fn new_wait_events(n: c_int) -> *mut pg_sys::WaitEventSet {
 
 /// Whether this process holds exactly this lock.
 pub fn holds_lock(tag: &pg_sys::LOCKTAG, mode: pg_sys::LOCKMODE) -> bool {
-    // SAFETY: looks into the locks of this process.
-    unsafe { pg_sys::LockHeldByMe(tag, mode) }
+    // As those of `pg::unguarded`.
+    unsafe extern "C-unwind" {
+        fn LockHeldByMe(tag: *const pg_sys::LOCKTAG, mode: pg_sys::LOCKMODE) -> bool;
+    }
+    // SAFETY: looks into the locks of this process, and raises no error.
+    unsafe { LockHeldByMe(tag, mode) }
 }
 
 /// Builds an index anew. Only if it `checks` do duplicates fail.

@@ -32,6 +32,7 @@ pub use text::Text;
 pub use workers::WorkerSlot;
 
 use crate::counters::Counters;
+use crate::pg::unguarded;
 use health::Health;
 use layout::{Shared, line_slice, ring_slice, shared};
 use mtm_core::{MAX_NODES, NodeId, NodeSet};
@@ -99,7 +100,7 @@ fn locked<R>(lock: usize, exclusive: bool, body: impl FnOnce(&'static Shared) ->
         let lock = &raw mut (*shared.locks.add(lock)).lock;
         acquire(lock, mode);
         let result = body(shared);
-        pg_sys::LWLockRelease(lock);
+        unguarded::LWLockRelease(lock);
         result
     }
 }
@@ -113,14 +114,14 @@ unsafe fn acquire(lock: *mut pg_sys::LWLock, mode: pg_sys::LWLockMode::Type) {
     // SAFETY: the caller's promise.
     unsafe {
         for _ in 0..TRIES {
-            if pg_sys::LWLockConditionalAcquire(lock, mode) {
+            if unguarded::LWLockConditionalAcquire(lock, mode) {
                 return;
             }
             for _ in 0..PAUSES {
                 core::hint::spin_loop();
             }
         }
-        pg_sys::LWLockAcquire(lock, mode);
+        unguarded::LWLockAcquire(lock, mode);
     }
 }
 

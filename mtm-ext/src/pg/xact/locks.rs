@@ -2,9 +2,9 @@
 
 use super::catalogs::is_catalog;
 use super::process::my_database;
-use crate::pg::compat;
 use crate::pg::lockwait::{Object, object_of, tag_of};
 use crate::pg::proc::{self, ProcNo};
+use crate::pg::{compat, unguarded};
 use pgrx::pg_sys;
 
 /// Whether this process holds advisory locks.
@@ -141,9 +141,9 @@ pub(super) fn fast_path_locks() -> Vec<(pg_sys::Oid, u64)> {
     // modes 1 to 3, and relations of our database.
     unsafe {
         let me = pg_sys::MyProc;
-        pg_sys::LWLockAcquire(&raw mut (*me).fpInfoLock, pg_sys::LWLockMode::LW_SHARED);
+        unguarded::LWLockAcquire(&raw mut (*me).fpInfoLock, pg_sys::LWLockMode::LW_SHARED);
         let mut locks = compat::fast_path_locks(me);
-        pg_sys::LWLockRelease(&raw mut (*me).fpInfoLock);
+        unguarded::LWLockRelease(&raw mut (*me).fpInfoLock);
         locks.retain(|(_, modes)| *modes != 0);
         locks
     }
@@ -267,9 +267,9 @@ unsafe fn in_partition<R>(partition: usize, read: impl FnOnce() -> R) -> R {
     unsafe {
         let at = pg_sys::LOCK_MANAGER_LWLOCK_OFFSET as usize + partition;
         let lock = &raw mut (*pg_sys::MainLWLockArray.add(at)).lock;
-        pg_sys::LWLockAcquire(lock, pg_sys::LWLockMode::LW_SHARED);
+        unguarded::LWLockAcquire(lock, pg_sys::LWLockMode::LW_SHARED);
         let result = read();
-        pg_sys::LWLockRelease(lock);
+        unguarded::LWLockRelease(lock);
         result
     }
 }

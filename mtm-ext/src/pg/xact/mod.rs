@@ -25,6 +25,7 @@ pub use process::{
     is_subscriber, my_database, set_applying,
 };
 
+use crate::pg::unguarded;
 use core::cell::Cell;
 use mtm_core::LocalXid;
 use pgrx::pg_sys;
@@ -37,7 +38,7 @@ thread_local! {
 /// The transaction's 64-bit number, if it has one.
 pub fn full_xid() -> Option<LocalXid> {
     // SAFETY: reads the state of this process' transaction.
-    let xid = unsafe { pg_sys::GetTopFullTransactionIdIfAny() }.value;
+    let xid = unsafe { unguarded::GetTopFullTransactionIdIfAny() }.value;
     (xid != 0).then_some(LocalXid(xid))
 }
 
@@ -50,7 +51,7 @@ pub fn assign_number() -> LocalXid {
 /// Whether this session is inside a transaction block that has not failed.
 pub fn in_sound_block() -> bool {
     // SAFETY: reads the state of this process' transaction.
-    unsafe { pg_sys::IsTransactionBlock() && !pg_sys::IsAbortedTransactionBlockState() }
+    unsafe { unguarded::IsTransactionBlock() && !pg_sys::IsAbortedTransactionBlockState() }
 }
 
 /// How deep the running subtransaction is; 1 for the transaction itself.
@@ -175,7 +176,7 @@ pub fn act_as_worker() {
     // user is the bootstrap superuser, who may be anybody.
     unsafe {
         pg_sys::SetSessionAuthorization(pg_sys::Oid::from(pg_sys::BOOTSTRAP_SUPERUSERID), true);
-        pg_sys::SetUserIdAndSecContext(pg_sys::Oid::from(pg_sys::BOOTSTRAP_SUPERUSERID), 0);
+        unguarded::SetUserIdAndSecContext(pg_sys::Oid::from(pg_sys::BOOTSTRAP_SUPERUSERID), 0);
     }
 }
 

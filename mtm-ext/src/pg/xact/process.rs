@@ -1,6 +1,6 @@
 //! Whose work this process does.
 
-use crate::pg::session;
+use crate::pg::{session, unguarded};
 use core::sync::atomic::{AtomicBool, Ordering};
 use pgrx::pg_sys;
 
@@ -25,7 +25,9 @@ pub fn is_autovacuum() -> bool {
 /// Whether this process applies what a subscription pulls, and has connected to its database.
 pub fn is_subscriber() -> bool {
     // SAFETY: reads variables of this process.
-    unsafe { pg_sys::IsLogicalWorker() && pg_sys::Mode == pg_sys::ProcessingMode::NormalProcessing }
+    unsafe {
+        unguarded::IsLogicalWorker() && pg_sys::Mode == pg_sys::ProcessingMode::NormalProcessing
+    }
 }
 
 /// Who reads a node's log for a peer.
@@ -74,7 +76,7 @@ pub fn is_application(name: &core::ffi::CStr) -> bool {
     // SAFETY: variables of this process. The setting is a text, and each level of its stack has the value from before.
     unsafe {
         is(pg_sys::application_name)
-            || pg_sys::InSecurityRestrictedOperation() && {
+            || unguarded::InSecurityRestrictedOperation() && {
                 let first = (*NAME.with(|name| *name)).stack.as_ref();
                 core::iter::successors(first, |level| level.prev.as_ref())
                     .any(|level| is(level.prior.val.stringval))

@@ -117,9 +117,9 @@ fn retryable(work: impl FnOnce()) {
             let code = bgworker::unpack(report.sql_error_code());
             // Both have met in a unique index of a catalog, which is named in every language.
             let has_met = code == *b"23505" && report.message().contains("\"pg_");
-            // Something that the statement names is gone, or there already, or needed by something new.
-            let is_named = matches!(&code[..2], b"42" | b"3F")
-                || code.starts_with(b"2B") && !report.detail().is_some_and(is_needed_here);
+            // Something that the statement names is gone, or there already. If it is needed (2BP01), by something new or
+            // by what only this node has, no new try would help.
+            let is_named = matches!(&code[..2], b"42" | b"3F");
             let has_changed = (is_named || is_written_by_both(&error)) && !replays();
             if !has_met && !has_changed {
                 error.rethrow()
@@ -134,12 +134,6 @@ fn retryable(work: impl FnOnce()) {
             )
         })
         .execute();
-}
-
-/// Whether the detail of a refused DROP names what only this node has, so that no new try helps. The server gives temporary
-/// objects with their schema in every language.
-fn is_needed_here(detail: &str) -> bool {
-    detail == dropped_roles::NEEDED_ELSEWHERE || detail.contains("pg_temp_")
 }
 
 /// Whether another transaction has written the same row of a catalog. The server does not translate this.

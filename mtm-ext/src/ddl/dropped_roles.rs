@@ -21,10 +21,6 @@ unsafe extern "C-unwind" {
 /// pg_policy.
 const POLICIES: Oid = Oid::from_u32(3256);
 
-/// The detail of the error. Unlike what the server says of a dependency, it is not for a race, and no new try helps.
-pub(super) const NEEDED_ELSEWHERE: &str =
-    "They are not replicated: other databases, objects in them, or tablespaces.";
-
 /// Before a statement that drops roles: an ERROR if another database needs one. Temporary schemas let go of them.
 ///
 /// # Safety
@@ -49,7 +45,7 @@ pub(super) unsafe fn prepare(stmt: *const pg_sys::Node) {
                 "role \"{}\" cannot be dropped because some objects depend on it",
                 rights::name_of(role)
             ),
-            NEEDED_ELSEWHERE,
+            "They are not replicated: other databases, objects in them, or tablespaces.",
             "",
         );
     }

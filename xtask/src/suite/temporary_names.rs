@@ -189,7 +189,7 @@ fn what_another_nodes_session_needs_stays(a: &Arena) -> Result<()> {
     a.run(
         1,
         "CREATE TABLE tn_needed(id serial PRIMARY KEY, v int); CREATE TYPE tn_sort AS ENUM ();
-         CREATE FUNCTION tn_one() RETURNS int RETURN 1",
+         CREATE FUNCTION tn_one() RETURNS int RETURN 1; CREATE TYPE tn_pair AS (a int, b int)",
     )?;
     let (dropper, other) = (a.on(1)?, a.on(2)?);
     for (needs, drop) in [
@@ -197,12 +197,13 @@ fn what_another_nodes_session_needs_stays(a: &Arena) -> Result<()> {
         ("CREATE TEMP VIEW tn_needs AS TABLE tn_needed", "ALTER TABLE tn_needed DROP v"),
         ("CREATE TEMP TABLE tn_needs (LIKE tn_needed INCLUDING DEFAULTS)", "DROP TABLE tn_needed"),
         ("CREATE TEMP TABLE tn_needs (v tn_sort)", "DROP TYPE tn_sort"),
+        ("CREATE TEMP TABLE tn_needs OF tn_pair", "ALTER TYPE tn_pair ADD ATTRIBUTE c int"),
         ("CREATE TEMP TABLE tn_needs (v int DEFAULT tn_one())", "DROP FUNCTION tn_one"),
     ] {
         other.run(needs)?;
         fails(&dropper, drop, "2BP01")?;
         other.run("DISCARD TEMP")?;
     }
-    dropper.run("DROP TABLE tn_needed; DROP TYPE tn_sort; DROP FUNCTION tn_one")?;
+    dropper.run("DROP TABLE tn_needed; DROP TYPE tn_sort, tn_pair; DROP FUNCTION tn_one")?;
     Ok(())
 }

@@ -105,46 +105,44 @@ pub fn let_through(waiter: ProcNo, all: &[Seen]) -> bool {
     let Some(object) = lockwait::awaited_object(waiter).filter(|_| are_there()) else {
         return false;
     };
-    let pid = |at: usize| proc::pid_of(at as ProcNo);
-    let lockers = match is_of_nodes(waiter) || first_at(waiter).is_some() {
-        true => shmem::row_locks(|locks| locks.lockers().map(pid).collect()),
-        false => Vec::new(),
-    };
     let passed = passed_by(waiter, all);
-    !(passed.is_empty() && lockers.is_empty())
-        && lock_queue::pass(waiter, object, &passed, &lockers)
+    if is_of_nodes(waiter) || first_at(waiter).is_some() {
+        let pid = |at: usize| proc::pid_of(at as ProcNo);
+        let lockers: Vec<_> = shmem::row_locks(|locks| locks.lockers().map(pid).collect());
+        return !(passed.is_empty() && lockers.is_empty())
+            && lock_queue::pass(waiter, object, &passed, &lockers);
+    }
+    let is_proxy = all.iter().any(|one| one.at == waiter);
+    if !is_proxy && !passed.is_empty() {
+        return lock_queue::pass(waiter, object, &passed, &[]);
+    }
+    (is_proxy || lockwait::waits_to_share(waiter))
+        && all.iter().any(|one| one.at != waiter)
+        && take_turn(waiter, object, &passed, is_proxy)
 }
 
-/// Lets a locker or a proxy share a table with another locker's proxy, if only clients stand before it who would not on
-/// one server, or who wait for a younger locker. That one may stand behind others who wait for this one.
-pub fn let_share(waiter: ProcNo, all: &[Seen]) -> bool {
-    let is_beside = all.iter().any(|one| one.at != waiter);
-    let Some(table) = lockwait::awaited_to_share(waiter).filter(|_| is_beside) else {
-        return false;
+/// Lets a locker or a proxy have an object beside other proxies. Of the clients who wait for these it goes before those
+/// only who came after its statement, or who wait for a locker that comes behind it.
+fn take_turn(waiter: ProcNo, object: lockwait::Object, passed: &[i32], is_proxy: bool) -> bool {
+    let line = match lockwait::obstacle(waiter, passed) {
+        lockwait::Obstacle::Line(_, line) => line,
+        lockwait::Obstacle::Processes(_) => Vec::new(),
     };
-    let (since, younger): (_, Vec<_>) = shmem::row_locks(|locks| {
-        let at = waiter as usize;
-        (locks.in_line_since(at, table), locks.younger_proxies(at, table).collect())
+    let (since, behind): (_, Vec<_>) = shmem::row_locks(|locks| {
+        let (at, table) = (waiter as usize, object.1.to_u32());
+        (locks.in_line_since(at, table), locks.proxies_behind(at, table).collect())
     });
-    if since.is_none() && younger.is_empty() {
-        return false;
-    }
-    let lockwait::Obstacle::Line(lock, line) = lockwait::obstacle(waiter, &[]) else {
-        return false;
-    };
     let is_later =
         |at| since.is_some_and(|since| lockwait::waited_us(at) < proc::now().since(since));
-    let waits_for_younger =
-        |at| lockwait::next_to(at).into_iter().any(|holder| younger.contains(&(holder as usize)));
-    let is_overtaken = |&at: &ProcNo| {
-        !is_of_nodes(at) && first_at(at).is_none() && (is_later(at) || waits_for_younger(at))
+    let is_behind =
+        |at| lockwait::next_to(at).into_iter().any(|one| behind.contains(&(one as usize)));
+    let is_overtaken = |&at: &ProcNo| match is_of_nodes(at) {
+        // It passes proxies in its turn.
+        true => is_proxy,
+        false => first_at(at).is_none() && (is_later(at) || !behind.is_empty() && is_behind(at)),
     };
-    line.iter().all(is_overtaken) && overtake(waiter, lock, line)
-}
-
-fn overtake(waiter: ProcNo, lock: pg_sys::LOCKTAG, line: Vec<ProcNo>) -> bool {
-    let overtaken: Vec<_> = line.into_iter().map(proc::pid_of).collect();
-    lock_queue::pass_at(waiter, lock, &[], &overtaken)
+    let overtaken: Vec<_> = line.iter().copied().map(proc::pid_of).collect();
+    line.iter().all(is_overtaken) && lock_queue::pass(waiter, object, passed, &overtaken)
 }
 
 /// Lets a process that applies a transaction go before sessions that wait for clients of this node, as a VACUUM FULL.
@@ -159,7 +157,8 @@ fn overtake_blocked_clients(worker: ProcNo) {
     let waits_anyway =
         |at: &ProcNo| is_client(*at) && lockwait::next_to(*at).into_iter().any(is_client);
     if line.iter().all(waits_anyway) {
-        overtake(worker, lock, line);
+        let overtaken: Vec<_> = line.into_iter().map(proc::pid_of).collect();
+        lock_queue::pass_at(worker, lock, &[], &overtaken);
     }
 }
 

@@ -59,15 +59,14 @@ pub(super) fn awaited(procno: ProcNo) -> Option<pg_sys::LOCKTAG> {
     }
 }
 
-/// The table that the process in this slot waits for in SHARE mode. A hint, too.
-pub fn awaited_to_share(procno: ProcNo) -> Option<u32> {
-    let table = awaited_relation(procno)?;
+/// Whether the process in this slot waits for a table in SHARE mode. A hint, too.
+pub fn waits_to_share(procno: ProcNo) -> bool {
     // SAFETY: as in `is_waiting`, which has found the slot within the array; an int is read at once.
-    let mode = unsafe {
-        (&raw const (*(*pg_sys::ProcGlobal).allProcs.add(procno as usize)).waitLockMode)
-            .read_volatile()
-    };
-    (mode == pg_sys::ShareLock.cast_signed()).then_some(table)
+    awaited_relation(procno).is_some()
+        && unsafe {
+            let at = (*pg_sys::ProcGlobal).allProcs.add(procno as usize);
+            (&raw const (*at).waitLockMode).read_volatile() == pg_sys::ShareLock.cast_signed()
+        }
 }
 
 /// Whether this process waits until another transaction has ended or lets go of a table, and not for what only functions

@@ -32,7 +32,7 @@ impl Watch {
         let lost = all.iter().filter(|one| !members.contains(one.proxy.locker.ticket.node));
         lost.for_each(|one| proc::terminate_pid(one.pid));
         let mut waiters = lockwait::waiters();
-        waiters.retain(|at| !proxies::let_through(*at, &all) && !proxies::let_share(*at, &all));
+        waiters.retain(|waiter| !proxies::let_through(*waiter, &all));
         if proc::now() >= self.next_search {
             self.next_search = proc::now().plus_us(SEARCH_US);
             search(&waiters, &all);

@@ -5,6 +5,7 @@ use super::arena::{Arena, flat};
 use super::checks;
 use super::failing::admin;
 use super::row_waits::{table, while_waits};
+use super::value_waits::fails;
 use crate::cluster::Kind;
 use crate::session::Session;
 use crate::wait::until;
@@ -25,6 +26,8 @@ checks!("table_locks":
     lockers_that_share_go_before_later_writers,
     lockers_that_share_make_no_circle,
     a_locker_that_shares_stays_behind_earlier_writers,
+    lockers_of_one_node_stay_behind_earlier_writers,
+    who_is_waited_for_passes_the_writers_behind,
     a_commit_waits_for_nobody_in_line,
     who_only_stands_in_line_makes_no_deadlock,
     a_locker_leaves_the_line_in_a_circle,
@@ -496,6 +499,8 @@ fn lockers_that_share_go_before_later_writers(a: &Arena) -> Result<()> {
     let (lockers, writers) = ([a.on(1)?, a.on(2)?], [a.on(1)?, a.on(2)?]);
     let lock = "BEGIN; SET LOCAL lock_timeout = '30s'; LOCK tl_shared IN SHARE MODE;
         SELECT count(*) FROM tl_shared";
+    // Each of these nodes has one proxy so far.
+    let seen = if a.cluster.kind == Kind::Multimaster { 1 } else { 2 };
     let both_have_it = std::sync::Barrier::new(2);
     std::thread::scope(|scope| {
         let counts = lockers.each_ref().map(|locker| {
@@ -506,7 +511,8 @@ fn lockers_that_share_go_before_later_writers(a: &Arena) -> Result<()> {
                 Ok(count?)
             })
         });
-        let written = [1, 2].into_iter().try_for_each(|node| is_shared(a, node, "tl_shared"));
+        let written =
+            [1, 2].into_iter().try_for_each(|node| is_wanted_by(a, seen, node, "tl_shared"));
         let written = written.and_then(|()| {
             while_waits(a, 1, &writers[0], "INSERT INTO tl_shared VALUES (11)", || {
                 let insert = "INSERT INTO tl_shared VALUES (12)";
@@ -524,11 +530,11 @@ fn lockers_that_share_go_before_later_writers(a: &Arena) -> Result<()> {
     })
 }
 
-/// Until somebody has or wants a table in SHARE mode on a node: both lockers, if that is the only one.
-fn is_shared(a: &Arena, node: usize, table: &str) -> Result<()> {
-    let lockers = if a.cluster.kind == Kind::Multimaster { 1 } else { 2 };
+/// Until so many have or want a table on a node, in a mode that keeps writers out.
+fn is_wanted_by(a: &Arena, lockers: usize, node: usize, table: &str) -> Result<()> {
     let asked = format!(
-        "SELECT count(*) >= {lockers} FROM pg_locks WHERE relation = '{table}'::regclass AND mode = 'ShareLock'"
+        "SELECT count(*) >= {lockers} FROM pg_locks WHERE relation = '{table}'::regclass
+            AND mode IN ('ShareLock', 'ExclusiveLock', 'AccessExclusiveLock')"
     );
     until("the node keeps writers out", Duration::from_secs(20), || {
         Ok((a.ask(node, &asked)? == "t").then_some(()))
@@ -551,30 +557,30 @@ fn lockers_that_share_make_no_circle(a: &Arena) -> Result<()> {
         );
         let insert = format!("INSERT INTO tl_crossed VALUES (1{node})");
         while_waits(a, node, &lockers[node - 1], &lock, || {
-            is_shared(a, node + 1, "tl_crossed")?;
+            is_wanted_by(a, 1, node + 1, "tl_crossed")?;
             Ok(while_waits(a, node + 1, &writers[node - 1], &insert, meanwhile)?.map(drop)?)
         })??;
         Ok(())
     };
-    // No search for deadlocks must be needed.
-    deadlock_timeout(a, Some("1h"))?;
-    let ended =
-        locks(1, "tl_for_one", &|| locks(2, "tl_for_two", &|| earlier.iter().try_for_each(commit)));
-    deadlock_timeout(a, None).and(ended)?;
+    let end = || earlier.iter().try_for_each(commit);
+    without_searches(a, || locks(1, "tl_for_one", &|| locks(2, "tl_for_two", &end)))?;
     a.expect("SELECT count(*) FROM tl_crossed", "12")
 }
 
-/// Sets it for the servers' own processes, too.
-fn deadlock_timeout(a: &Arena, value: Option<&str>) -> Result<()> {
-    let to = value.map_or_else(|| "DEFAULT".to_owned(), |value| format!("'{value}'"));
-    a.ids().into_iter().try_for_each(|id| {
-        let before = a.ask(id, "SHOW deadlock_timeout")?;
-        a.run(id, &format!("ALTER SYSTEM SET deadlock_timeout = {to}"))?;
-        a.run(id, "SELECT pg_reload_conf()")?;
-        until("the setting is read", Duration::from_secs(20), || {
-            Ok((a.ask(id, "SHOW deadlock_timeout")? != before).then_some(()))
+/// Runs `work` while no search for deadlocks ends a circle, not of the servers' own processes either.
+fn without_searches(a: &Arena, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let set = |to: &str| {
+        a.ids().into_iter().try_for_each(|id| {
+            a.run(id, &format!("ALTER SYSTEM SET deadlock_timeout = {to}"))?;
+            a.run(id, "SELECT pg_reload_conf()")?;
+            until("the setting is read", Duration::from_secs(20), || {
+                let is_long = a.ask(id, "SHOW deadlock_timeout")? == "1h";
+                Ok((is_long != (to == "DEFAULT")).then_some(()))
+            })
         })
-    })
+    };
+    let ended = set("'1h'").and_then(|()| work());
+    set("DEFAULT").and(ended)
 }
 
 fn a_locker_that_shares_stays_behind_earlier_writers(a: &Arena) -> Result<()> {
@@ -585,10 +591,59 @@ fn a_locker_that_shares_stays_behind_earlier_writers(a: &Arena) -> Result<()> {
     second.run("BEGIN; LOCK tl_earlier; SET LOCAL lock_timeout = '300ms'")?;
     first.run("BEGIN; LOCK tl_fair IN SHARE MODE")?;
     while_waits(a, 2, &writer, "INSERT INTO tl_fair VALUES (11)", || {
-        let refused = super::value_waits::fails(&second, "LOCK tl_fair IN SHARE MODE", "55P03");
+        let refused = fails(&second, "LOCK tl_fair IN SHARE MODE", "55P03");
         commit(&first).and(refused)
     })??;
     Ok(second.run("ROLLBACK").map(drop)?)
+}
+
+/// Or they could hand the table to each other for ever.
+fn lockers_of_one_node_stay_behind_earlier_writers(a: &Arena) -> Result<()> {
+    table(a, "tl_turns")?;
+    let (first, writer, second) = (a.on(1)?, a.on(2)?, a.on(1)?);
+    for (mode, rows) in [("EXCLUSIVE", "11"), ("SHARE", "12"), ("ACCESS EXCLUSIVE", "13")] {
+        let lock = format!("BEGIN; LOCK tl_turns IN {mode} MODE; SELECT count(*) FROM tl_turns");
+        first.run(&lock)?;
+        while_waits(a, 2, &writer, &format!("INSERT INTO tl_turns VALUES ({rows})"), || {
+            let seen = while_waits(a, 1, &second, &lock, || {
+                // It has had time to pass, where that is a matter of milliseconds.
+                let refused =
+                    fails(&a.on(1)?, &format!("SET lock_timeout = '200ms'; {lock}"), "55P03");
+                commit(&first).and(refused)
+            });
+            commit(&second)?;
+            let seen = flat(&seen??);
+            ensure!(seen == rows, "with {mode} the second locker saw {seen} rows");
+            Ok(())
+        })??;
+    }
+    Ok(())
+}
+
+/// They wait for a locker who waits for him, wherever the three are.
+fn who_is_waited_for_passes_the_writers_behind(a: &Arena) -> Result<()> {
+    table(a, "tl_user")?;
+    let (user, writer) = (a.on(1)?, a.on(3)?);
+    user.run("SET lock_timeout = '30s'")?;
+    let passes = |node: usize, uses: &str, mode: &str| -> Result<()> {
+        let (locker, lock) = (a.on(node)?, format!("LOCK tl_user IN {mode} MODE"));
+        user.run(&format!("BEGIN; {uses}"))?;
+        while_waits(a, node, &locker, &format!("BEGIN; {lock}; COMMIT"), || {
+            is_wanted_by(a, 1, 3, "tl_user")?;
+            while_waits(a, 3, &writer, "UPDATE tl_user SET v = 3 WHERE id = 3", || {
+                let locked = user.run(&lock);
+                commit(&user).and(locked.map(drop).map_err(Into::into))
+            })??;
+            Ok(())
+        })??;
+        Ok(())
+    };
+    let write = "UPDATE tl_user SET v = 1 WHERE id = 1";
+    without_searches(a, || {
+        passes(2, write, "SHARE")?;
+        passes(1, write, "EXCLUSIVE")?;
+        passes(1, "SELECT FROM tl_user", "ACCESS EXCLUSIVE")
+    })
 }
 
 /// The process that applies a change comes to the table after those who wait for that change. That is no circle.

@@ -8,8 +8,9 @@
 //! them on his own node. If he has the table there already, they wait for him. Nobody passes who goes first, so a circle
 //! that is left is a deadlock.
 //!
-//! Lockers that share a table have that row together, and come to the servers' lines in any order. Each could stand
-//! behind a writer who waits for the other one's proxy. So the older one does not, and no search is needed.
+//! Lockers of one node, and those that share a table, have that row together, and come to the servers' lines in any order.
+//! Each could stand behind a client who waits for the other one's proxy. So one of the two does not, and no search is
+//! needed. If both went first, a stream of lockers would keep clients out.
 
 use super::proxies::{Statement, Used};
 use super::{Found, Lock, LockManager, Request, Search, Strength, table_bit};
@@ -50,20 +51,25 @@ impl LockManager<'_> {
 
     /// Since when the locker at `at` would stand in line for this table on one server, if its statement locks it.
     pub fn in_line_since(&self, at: usize, table: u32) -> Option<Instant> {
-        let statement = self.places.get(at)?.tables.statement?;
-        (statement.tables & table_bit(table) != 0).then_some(statement.since)
+        Some(self.statement_on(at, table)?.since)
     }
 
-    /// The proxies that have this table tentatively for a younger locker than the one at `at`, or that of the proxy there.
-    /// Who shares it with them goes before those who wait for them.
-    pub fn younger_proxies(&self, at: usize, table: u32) -> impl Iterator<Item = usize> {
+    /// The proxies that want this table for lockers who come behind the one at `at`, or behind that of the proxy there: they
+    /// are younger, or wait for him. He goes before the clients who wait for these.
+    pub fn proxies_behind(&self, at: usize, table: u32) -> impl Iterator<Item = usize> {
         let own = self.places.get(at).and_then(|place| match place.tables.proxy {
-            Some(proxy) => Some(proxy.locker.ticket),
-            None => self.in_line_since(at, table).and(place.tables.locker).map(|(own, _)| own),
+            Some(proxy) => Some((proxy.locker.ticket, proxy.locker.used)),
+            None => Some((place.tables.locker?.0, self.statement_on(at, table)?.used)),
         });
         self.proxies().filter_map(move |(other, proxy)| {
-            (own? < proxy.locker.ticket && proxy.is_tentative(table)).then_some(other)
+            let (ticket, used) = own.filter(|_| other != at && proxy.is_tentative(table))?;
+            let waits = used == Used::Written || used == Used::Read && proxy.excludes_readers;
+            (waits || ticket < proxy.locker.ticket).then_some(other)
         })
+    }
+
+    fn statement_on(&self, at: usize, table: u32) -> Option<Statement> {
+        self.places.get(at)?.tables.statement.filter(|one| one.tables & table_bit(table) != 0)
     }
 
     /// Whether this lock is no more than a place in a line that the request has left.

@@ -49,8 +49,8 @@ impl Search {
 pub struct Locker {
     /// The name of its transaction.
     pub ticket: Ticket,
-    /// It has not used the tables that it waits for, so others can lock them before it.
-    pub steps_back: bool,
+    /// What it has done with the tables that it waits for. If nothing, others can lock them before it.
+    pub used: Used,
     /// Its statement passes the tentative locks of others, and has none itself.
     pub goes_first: bool,
 }
@@ -62,6 +62,8 @@ pub struct Proxy {
     pub locker: Locker,
     /// The [`table_bit`]s of its tentative locks.
     pub tentative: u64,
+    /// Its locker's statement waits for readers, too.
+    pub excludes_readers: bool,
     /// The name under which the locker commits, once it does.
     pub commits: Option<Gid>,
     /// The process that applies that here, and takes the locks over.
@@ -251,7 +253,9 @@ impl LockManager<'_> {
         let proxy = &mut self.places[at].tables.proxy;
         self.shared.proxies.insert(at);
         let (commits, heir, searches) = (None, None, Searches::NONE);
-        let fresh = Proxy { locker, tentative: 0, commits, heir, is_relieved: false, searches };
+        let (excludes_readers, is_relieved) = (false, false);
+        let fresh =
+            Proxy { locker, tentative: 0, excludes_readers, commits, heir, is_relieved, searches };
         let proxy = proxy.get_or_insert(fresh);
         if proxy.locker.goes_first {
             // They stay firm when a statement within that one locks more.

@@ -92,7 +92,7 @@ impl World {
         let (ticket, since) = self.manager(from).begin_locking(locker, NodeSet::only(id(to)));
         let mut locks = self.manager(to);
         let proxy = locks
-            .begin_proxy(MOST + locker, Locker { ticket, used: Used::Written, goes_first: false });
+            .begin_proxy(MOST + locker, Locker { ticket, steps_back: false, goes_first: false });
         match wait {
             Wait::User => self.manager(from).await_proxies(t, Some(since)),
             Wait::Tentative => proxy.tentative |= table_bit(TABLE),
@@ -281,58 +281,30 @@ fn a_locker_passes_those_in_line_and_they_keep_their_order() {
     }
 }
 
-/// So no circle of them waits, however they have come to the servers; and no stream of them keeps writers out.
+/// A proxy stands behind a client who waits for another proxy, whose locker waits for the first one's.
 #[test]
-fn of_two_lockers_that_share_exactly_one_goes_before_the_writers() {
+fn a_search_from_the_line_comes_round_and_nobody_gives_way() {
     let mut world = World::new();
-    for node in 0..NODES {
-        let (ticket, _) = world.manager(node).begin_locking(0, NodeSet::first(NODES as u8));
-        assert!(world.locks_table(node, Strength::Share, Used::Not));
-        let locker = Locker { ticket, used: Used::Not, goes_first: false };
-        for other in (0..NODES).filter(|other| *other != node) {
-            world.manager(other).begin_proxy(MOST + node, locker).tentative = table_bit(TABLE);
-        }
+    let there = NodeSet::only(id(1));
+    let [(waiting, since), (other, _)] = [0, 1].map(|at| world.manager(0).begin_locking(at, there));
+    world.manager(0).await_proxies(0, Some(since));
+    let mut locks = world.manager(1);
+    for (at, ticket) in [waiting, other].into_iter().enumerate() {
+        let locker = Locker { ticket, steps_back: true, goes_first: false };
+        locks.begin_proxy(MOST + at, locker).tentative = table_bit(TABLE);
     }
-    // Wherever the one meets a proxy of the other.
-    let passes = |world: &mut World, one: usize, other: usize, table: u32| -> Vec<bool> {
-        let on = |node: usize| {
-            let at = if node == one { 0 } else { MOST + one };
-            world.manager(node).proxies_behind(at, table).any(|proxy| proxy == MOST + other)
-        };
-        (0..NODES).filter(|node| *node != other).map(on).collect()
-    };
-    let pairs = [(0, 1), (0, 2), (1, 2)];
-    for (older, younger) in pairs {
-        assert_eq!(passes(&mut world, older, younger, TABLE), [true; 2]);
-        assert_eq!(passes(&mut world, younger, older, TABLE), [false; 2]);
-        assert_eq!(passes(&mut world, older, younger, TABLE + 1), [false; 2]);
-    }
-    // Who has his lock for good waits for nobody.
-    world.manager(0).proxy(MOST + 1).unwrap().tentative = 0;
-    assert_eq!(passes(&mut world, 0, 1, TABLE), [false, true]);
-    assert_eq!(world.manager(0).in_line_since(0, TABLE), Some(Instant(1)));
-    world.manager(0).end_statement(0);
-    assert_eq!(world.manager(0).in_line_since(0, TABLE), None);
-    assert_eq!(passes(&mut world, 0, 2, TABLE), [false, true]);
-}
-
-#[test]
-fn a_younger_locker_goes_first_only_if_the_older_one_waits_for_him() {
-    for (used, excludes_readers, goes_first) in [
-        (Used::Not, true, false),
-        (Used::Read, false, false),
-        (Used::Read, true, true),
-        (Used::Written, false, true),
-    ] {
-        let mut world = World::new();
-        let tickets = [0, 1].map(|at| world.manager(0).begin_locking(at, NodeSet::only(id(1))).0);
-        let mut locks = world.manager(1);
-        for (at, (ticket, used)) in tickets.into_iter().zip([Used::Not, used]).enumerate() {
-            let proxy = locks.begin_proxy(MOST + at, Locker { ticket, used, goes_first: false });
-            (proxy.tentative, proxy.excludes_readers) = (table_bit(TABLE), excludes_readers);
-        }
-        let behind: Vec<_> = locks.proxies_behind(MOST + 1, TABLE).collect();
-        assert_eq!(behind, Vec::from_iter(goes_first.then_some(MOST)), "{used:?}");
+    for number in [1, 2] {
+        let search = world.manager(1).search_line(MOST, number);
+        let met = world.manager(1).met(MOST + 1, TABLE, search, false);
+        let Met::Wait(_, LockMessage::ChaseLocker(on, locker)) = met else { panic!("{met:?}") };
+        assert_eq!(locker, other);
+        // Each passes once, however many clients wait.
+        assert_eq!(world.manager(1).met(MOST + 1, TABLE, search, false), Met::Enough);
+        let found = world.manager(0).found(0, on);
+        let Found::Wait(_, LockMessage::ChaseUsers(back, _)) = found else { panic!("{found:?}") };
+        assert_eq!(world.manager(1).found_in_line(MOST, back), None);
+        assert!(world.manager(1).found_in_line(MOST + 2, back).is_some());
+        assert_eq!(world.manager(0).awaiting(0), Awaiting::Waits);
     }
 }
 
@@ -369,7 +341,7 @@ fn nobody_passes_who_goes_first() {
     assert_eq!(world.circle(2, 1), Found::Deadlock);
     let (ticket, _) = world.manager(1).begin_locking(0, NodeSet::only(id(0)));
     let mut locks = world.manager(0);
-    let first = Locker { ticket, used: Used::Not, goes_first: true };
+    let first = Locker { ticket, steps_back: true, goes_first: true };
     locks.begin_proxy(MOST, first).tentative = table_bit(TABLE);
     assert!(!locks.proxy(MOST).unwrap().is_tentative(TABLE));
     assert!(!locks.begin_proxy(MOST, Locker { goes_first: false, ..first }).is_tentative(TABLE));
@@ -381,7 +353,7 @@ fn a_circle_within_one_server_gets_no_second_victim() {
         let mut world = World::new();
         let (ticket, _) = world.manager(1).begin_locking(0, NodeSet::only(id(0)));
         let mut locks = world.manager(0);
-        locks.begin_proxy(MOST, Locker { ticket, used: Used::Written, goes_first: false });
+        locks.begin_proxy(MOST, Locker { ticket, steps_back: false, goes_first: false });
         let Some((_, LockMessage::ChaseLocker(search, _))) = locks.search_locker(MOST, TABLE)
         else {
             panic!("no search begins");
@@ -395,7 +367,7 @@ fn locks_that_are_taken_again_are_not_left_to_the_first_try() {
     let mut world = World::new();
     let (ticket, _) = world.manager(1).begin_locking(0, NodeSet::only(id(0)));
     let (mut locks, locker) =
-        (world.manager(0), Locker { ticket, used: Used::Written, goes_first: false });
+        (world.manager(0), Locker { ticket, steps_back: false, goes_first: false });
     let proxy = locks.begin_proxy(MOST, locker);
     (proxy.commits, proxy.heir, proxy.is_relieved) =
         (Some("MTM-2-7-1".parse().unwrap()), Some(0), true);

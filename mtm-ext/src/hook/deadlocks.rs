@@ -47,6 +47,17 @@ pub fn search_sessions() {
     }
 }
 
+/// Lets the process in this slot go first, if it only stands in line behind some who wait for it in the end.
+pub fn search_line(waiter: ProcNo, number: u8, all: &[Seen]) {
+    if let Obstacle::Line(_, before) = lockwait::obstacle(waiter, &proxies::passed_by(waiter, all))
+    {
+        let search = shmem::row_locks(|locks| locks.search_line(waiter as usize, number));
+        within_budget(search, || {
+            follow(search, before.into_iter().map(|at| at as usize).collect())
+        });
+    }
+}
+
 /// Goes on at the process that applies this transaction.
 pub(super) fn follow_apply(search: Search, gid: &Gid) {
     let worker = shmem::node(|state| state.notes.get_mut(gid).map(|note| note.worker));

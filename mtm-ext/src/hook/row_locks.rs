@@ -10,8 +10,7 @@ use crate::{guc, report};
 use core::cell::{Cell, RefCell};
 use mtm_core::{Instant, NodeId, NodeSet};
 use mtm_node::lock_manager::{
-    ASK_AGAIN_US, LockManager, LockMessage, Purpose, Request, Row, Standing, Strength, Ticket,
-    Used, Wish,
+    ASK_AGAIN_US, LockManager, LockMessage, Purpose, Request, Row, Standing, Strength, Ticket, Wish,
 };
 use mtm_node::protocol::Protocol;
 use pgrx::PgSqlErrorCode;
@@ -109,15 +108,15 @@ impl Wait {
         let is_behind =
             |one: &proxies::Seen| lockwait::next_to(one.at).contains(&proc::my_procno());
         for locker in proxies::all().into_iter().filter(is_behind).map(|one| one.proxy.locker) {
-            match locker.used {
+            match locker.steps_back {
                 // It has the table from an earlier statement. To begin again and again would keep it from searching.
-                Used::Not if self.overtaken.contains(&locker.ticket) => {}
-                Used::Not => {
+                true if self.overtaken.contains(&locker.ticket) => {}
+                true => {
                     self.overtaken.push(locker.ticket);
                     let message = LockMessage::StepBack(locker.ticket, self.request);
                     send(NodeSet::only(locker.ticket.node), message);
                 }
-                Used::Read | Used::Written => self.search = self.begun,
+                false => self.search = self.begun,
             }
         }
     }

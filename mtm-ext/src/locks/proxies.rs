@@ -112,34 +112,35 @@ pub fn let_through(waiter: ProcNo, all: &[Seen]) -> bool {
         return !(passed.is_empty() && lockers.is_empty())
             && lock_queue::pass(waiter, object, &passed, &lockers);
     }
-    let is_proxy = all.iter().any(|one| one.at == waiter);
-    if !is_proxy && !passed.is_empty() {
+    if !is_proxy(waiter, all) && !passed.is_empty() {
         return lock_queue::pass(waiter, object, &passed, &[]);
     }
-    (is_proxy || lockwait::waits_to_share(waiter))
-        && all.iter().any(|one| one.at != waiter)
-        && take_turn(waiter, object, &passed, is_proxy)
+    waits_beside_proxies(waiter, all) && take_turn(waiter, object, &passed, all)
 }
 
-/// Lets a locker or a proxy have an object beside other proxies. Of the clients who wait for these it goes before those
-/// only who came after its statement, or who wait for a locker that comes behind it.
-fn take_turn(waiter: ProcNo, object: lockwait::Object, passed: &[i32], is_proxy: bool) -> bool {
+fn is_proxy(at: ProcNo, all: &[Seen]) -> bool {
+    all.iter().any(|one| one.at == at)
+}
+
+/// Whether the process in this slot may wait for what it could have together with a proxy of another locker.
+pub fn waits_beside_proxies(waiter: ProcNo, all: &[Seen]) -> bool {
+    all.iter().any(|one| one.at != waiter)
+        && (is_proxy(waiter, all) || lockwait::waits_to_share(waiter))
+}
+
+/// Lets it have that, unless clients wait who would be before it on one server: a stream of lockers must not keep them out.
+fn take_turn(waiter: ProcNo, object: lockwait::Object, passed: &[i32], all: &[Seen]) -> bool {
     let line = match lockwait::obstacle(waiter, passed) {
         lockwait::Obstacle::Line(_, line) => line,
         lockwait::Obstacle::Processes(_) => Vec::new(),
     };
-    let (since, behind): (_, Vec<_>) = shmem::row_locks(|locks| {
-        let (at, table) = (waiter as usize, object.1.to_u32());
-        (locks.in_line_since(at, table), locks.proxies_behind(at, table).collect())
-    });
+    let since = shmem::row_locks(|locks| locks.in_line_since(waiter as usize, object.1.to_u32()));
     let is_later =
         |at| since.is_some_and(|since| lockwait::waited_us(at) < proc::now().since(since));
-    let is_behind =
-        |at| lockwait::next_to(at).into_iter().any(|one| behind.contains(&(one as usize)));
     let is_overtaken = |&at: &ProcNo| match is_of_nodes(at) {
         // It passes proxies in its turn.
-        true => is_proxy,
-        false => first_at(at).is_none() && (is_later(at) || !behind.is_empty() && is_behind(at)),
+        true => is_proxy(waiter, all),
+        false => first_at(at).is_none() && is_later(at),
     };
     let overtaken: Vec<_> = line.iter().copied().map(proc::pid_of).collect();
     line.iter().all(is_overtaken) && lock_queue::pass(waiter, object, passed, &overtaken)

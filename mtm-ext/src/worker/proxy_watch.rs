@@ -2,6 +2,7 @@
 //! server can do nothing themselves.
 
 use crate::dmq;
+use crate::hook::deadlocks;
 use crate::locks::proxies::{self, Seen};
 use crate::pg::{lockwait, proc, shmem, timeouts};
 use mtm_core::Instant;
@@ -18,6 +19,9 @@ const SEARCH_US: u64 = 250_000;
 #[derive(Default)]
 pub struct Watch {
     next_search: Instant,
+    last_look: Instant,
+    /// How many searches it has begun for those who stand in line.
+    line_searches: u8,
 }
 
 impl Watch {
@@ -33,11 +37,26 @@ impl Watch {
         lost.for_each(|one| proc::terminate_pid(one.pid));
         let mut waiters = lockwait::waiters();
         waiters.retain(|waiter| !proxies::let_through(*waiter, &all));
+        self.search_lines(&waiters, &all);
         if proc::now() >= self.next_search {
             self.next_search = proc::now().plus_us(SEARCH_US);
             search(&waiters, &all);
         }
         Some(if is_applying() { BUSY_US } else { CALM_US })
+    }
+
+    /// Lockers come to the servers in any order, so one may stand behind clients who wait for another one, who waits for him.
+    /// One server has no such circle: it is searched for at once, and again whenever the wait has doubled.
+    fn search_lines(&mut self, waiters: &[proc::ProcNo], all: &[Seen]) {
+        let now = proc::now();
+        let pause = now.since(core::mem::replace(&mut self.last_look, now));
+        for &waiter in waiters.iter().filter(|at| proxies::waits_beside_proxies(**at, all)) {
+            let waited = lockwait::waited_us(waiter);
+            if waited.checked_ilog2() != waited.saturating_sub(pause).checked_ilog2() {
+                self.line_searches = self.line_searches.wrapping_add(1);
+                deadlocks::search_line(waiter, self.line_searches, all);
+            }
+        }
     }
 }
 

@@ -563,12 +563,12 @@ fn lockers_that_share_make_no_circle(a: &Arena) -> Result<()> {
         Ok(())
     };
     let end = || earlier.iter().try_for_each(commit);
-    without_searches(a, || locks(1, "tl_for_one", &|| locks(2, "tl_for_two", &end)))?;
+    without_deadlock_timeout(a, || locks(1, "tl_for_one", &|| locks(2, "tl_for_two", &end)))?;
     a.expect("SELECT count(*) FROM tl_crossed", "12")
 }
 
-/// Runs `work` while no search for deadlocks ends a circle, not of the servers' own processes either.
-fn without_searches(a: &Arena, work: impl FnOnce() -> Result<()>) -> Result<()> {
+/// Runs `work` while `deadlock_timeout` never comes, not for the servers' own processes either.
+fn without_deadlock_timeout(a: &Arena, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let set = |to: &str| {
         a.ids().into_iter().try_for_each(|id| {
             a.run(id, &format!("ALTER SYSTEM SET deadlock_timeout = {to}"))?;
@@ -587,7 +587,7 @@ fn a_locker_that_shares_stays_behind_earlier_writers(a: &Arena) -> Result<()> {
     table(a, "tl_fair")?;
     table(a, "tl_earlier")?;
     let (first, writer, second) = (a.on(1)?, a.on(2)?, a.on(2)?);
-    // This one is the older locker.
+    // It is a locker already, but not of this table.
     second.run("BEGIN; LOCK tl_earlier; SET LOCAL lock_timeout = '300ms'")?;
     first.run("BEGIN; LOCK tl_fair IN SHARE MODE")?;
     while_waits(a, 2, &writer, "INSERT INTO tl_fair VALUES (11)", || {
@@ -600,12 +600,14 @@ fn a_locker_that_shares_stays_behind_earlier_writers(a: &Arena) -> Result<()> {
 /// Or they could hand the table to each other for ever.
 fn lockers_of_one_node_stay_behind_earlier_writers(a: &Arena) -> Result<()> {
     table(a, "tl_turns")?;
+    table(a, "tl_own")?;
     let (first, writer, second) = (a.on(1)?, a.on(2)?, a.on(1)?);
     for (mode, rows) in [("EXCLUSIVE", "11"), ("SHARE", "12"), ("ACCESS EXCLUSIVE", "13")] {
         let lock = format!("BEGIN; LOCK tl_turns IN {mode} MODE; SELECT count(*) FROM tl_turns");
         first.run(&lock)?;
         while_waits(a, 2, &writer, &format!("INSERT INTO tl_turns VALUES ({rows})"), || {
-            let seen = while_waits(a, 1, &second, &lock, || {
+            let both = lock.replace("LOCK tl_turns", "DELETE FROM tl_own; LOCK tl_own, tl_turns");
+            let seen = while_waits(a, 1, &second, &both, || {
                 // It has had time to pass, where that is a matter of milliseconds.
                 let refused =
                     fails(&a.on(1)?, &format!("SET lock_timeout = '200ms'; {lock}"), "55P03");
@@ -623,26 +625,36 @@ fn lockers_of_one_node_stay_behind_earlier_writers(a: &Arena) -> Result<()> {
 /// They wait for a locker who waits for him, wherever the three are.
 fn who_is_waited_for_passes_the_writers_behind(a: &Arena) -> Result<()> {
     table(a, "tl_user")?;
+    table(a, "tl_used")?;
     let (user, writer) = (a.on(1)?, a.on(3)?);
     user.run("SET lock_timeout = '30s'")?;
-    let passes = |node: usize, uses: &str, mode: &str| -> Result<()> {
-        let (locker, lock) = (a.on(node)?, format!("LOCK tl_user IN {mode} MODE"));
+    let passes = |node: usize, uses: &str, wanted: &str, mode: &str| -> Result<()> {
+        let locker = a.on(node)?;
         user.run(&format!("BEGIN; {uses}"))?;
-        while_waits(a, node, &locker, &format!("BEGIN; {lock}; COMMIT"), || {
+        while_waits(a, node, &locker, &format!("BEGIN; LOCK {wanted} MODE; COMMIT"), || {
             is_wanted_by(a, 1, 3, "tl_user")?;
             while_waits(a, 3, &writer, "UPDATE tl_user SET v = 3 WHERE id = 3", || {
-                let locked = user.run(&lock);
-                commit(&user).and(locked.map(drop).map_err(Into::into))
+                let locked = user.run(&format!("LOCK tl_user IN {mode} MODE"));
+                commit(&user)?;
+                Ok(locked.map(drop)?)
             })??;
             Ok(())
         })??;
         Ok(())
     };
     let write = "UPDATE tl_user SET v = 1 WHERE id = 1";
-    without_searches(a, || {
-        passes(2, write, "SHARE")?;
-        passes(1, write, "EXCLUSIVE")?;
-        passes(1, "SELECT FROM tl_user", "ACCESS EXCLUSIVE")
+    without_deadlock_timeout(a, || {
+        passes(2, write, "tl_user IN SHARE", "SHARE")?;
+        passes(1, write, "tl_user IN EXCLUSIVE", "EXCLUSIVE")?;
+        passes(1, "SELECT FROM tl_user", "tl_user IN ACCESS EXCLUSIVE", "ACCESS EXCLUSIVE")?;
+        passes(1, "SELECT FROM tl_user WHERE id = 1 FOR UPDATE", "tl_user IN EXCLUSIVE", "SHARE")?;
+        // On one server the locker has not come to the second table.
+        match a.cluster.kind {
+            Kind::Multimaster => {
+                passes(1, "DELETE FROM tl_used", "tl_used, tl_user IN EXCLUSIVE", "EXCLUSIVE")
+            }
+            _ => Ok(()),
+        }
     })
 }
 

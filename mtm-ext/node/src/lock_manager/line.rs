@@ -7,10 +7,6 @@
 //! The servers keep the two apart: the proxies of who goes first are firm from the start, so the other one cannot pass
 //! them on his own node. If he has the table there already, they wait for him. Nobody passes who goes first, so a circle
 //! that is left is a deadlock.
-//!
-//! Lockers of one node, and those that share a table, have that row together, and come to the servers' lines in any order.
-//! Each could stand behind a client who waits for the other one's proxy. So one of the two does not, and no search is
-//! needed. If both went first, a stream of lockers would keep clients out.
 
 use super::proxies::{Statement, Used};
 use super::{Found, Lock, LockManager, Request, Search, Strength, table_bit};
@@ -51,25 +47,8 @@ impl LockManager<'_> {
 
     /// Since when the locker at `at` would stand in line for this table on one server, if its statement locks it.
     pub fn in_line_since(&self, at: usize, table: u32) -> Option<Instant> {
-        Some(self.statement_on(at, table)?.since)
-    }
-
-    /// The proxies that want this table for lockers who come behind the one at `at`, or behind that of the proxy there: they
-    /// are younger, or wait for him. He goes before the clients who wait for these.
-    pub fn proxies_behind(&self, at: usize, table: u32) -> impl Iterator<Item = usize> {
-        let own = self.places.get(at).and_then(|place| match place.tables.proxy {
-            Some(proxy) => Some((proxy.locker.ticket, proxy.locker.used)),
-            None => Some((place.tables.locker?.0, self.statement_on(at, table)?.used)),
-        });
-        self.proxies().filter_map(move |(other, proxy)| {
-            let (ticket, used) = own.filter(|_| other != at && proxy.is_tentative(table))?;
-            let waits = used == Used::Written || used == Used::Read && proxy.excludes_readers;
-            (waits || ticket < proxy.locker.ticket).then_some(other)
-        })
-    }
-
-    fn statement_on(&self, at: usize, table: u32) -> Option<Statement> {
-        self.places.get(at)?.tables.statement.filter(|one| one.tables & table_bit(table) != 0)
+        let statement = self.places.get(at)?.tables.statement?;
+        (statement.tables & table_bit(table) != 0).then_some(statement.since)
     }
 
     /// Whether this lock is no more than a place in a line that the request has left.

@@ -49,8 +49,8 @@ impl Search {
 pub struct Locker {
     /// The name of its transaction.
     pub ticket: Ticket,
-    /// What it has done with the tables that it waits for. If nothing, others can lock them before it.
-    pub used: Used,
+    /// It has not used the tables that it waits for, so others can lock them before it.
+    pub steps_back: bool,
     /// Its statement passes the tentative locks of others, and has none itself.
     pub goes_first: bool,
 }
@@ -62,8 +62,6 @@ pub struct Proxy {
     pub locker: Locker,
     /// The [`table_bit`]s of its tentative locks.
     pub tentative: u64,
-    /// Its locker's statement waits for readers, too.
-    pub excludes_readers: bool,
     /// The name under which the locker commits, once it does.
     pub commits: Option<Gid>,
     /// The process that applies that here, and takes the locks over.
@@ -98,7 +96,7 @@ pub enum Met {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Part {
     /// The name of its transaction as a locker, and where that has proxies.
-    pub(super) locker: Option<(Ticket, NodeSet)>,
+    locker: Option<(Ticket, NodeSet)>,
     awaits: Option<Awaits>,
     pub(super) statement: Option<Statement>,
     pub(super) proxy: Option<Proxy>,
@@ -174,8 +172,17 @@ impl LockManager<'_> {
     /// Returns the search that goes on at these, for which nobody gives way; `None` if they wait for this very process,
     /// which is to go first.
     pub fn found_in_line(&self, at: usize, search: Search) -> Option<Search> {
-        let own = Ticket { clock: IN_LINE, node: self.me, place: at as u32 };
+        let own = self.in_line(at);
         (!search.is_in_line_for(own)).then(|| search.in_line(own))
+    }
+
+    /// Such a search of its own, which begins at those before it. It can be made at any time, since it has no victim.
+    pub fn search_line(&self, at: usize, number: u8) -> Search {
+        Search { victim: self.in_line(at), number, hops: first_hops(number) }
+    }
+
+    const fn in_line(&self, at: usize) -> Ticket {
+        Ticket { clock: IN_LINE, node: self.me, place: at as u32 }
     }
 }
 
@@ -253,9 +260,7 @@ impl LockManager<'_> {
         let proxy = &mut self.places[at].tables.proxy;
         self.shared.proxies.insert(at);
         let (commits, heir, searches) = (None, None, Searches::NONE);
-        let (excludes_readers, is_relieved) = (false, false);
-        let fresh =
-            Proxy { locker, tentative: 0, excludes_readers, commits, heir, is_relieved, searches };
+        let fresh = Proxy { locker, tentative: 0, commits, heir, is_relieved: false, searches };
         let proxy = proxy.get_or_insert(fresh);
         if proxy.locker.goes_first {
             // They stay firm when a statement within that one locks more.

@@ -120,7 +120,7 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
             locks.goes_first(me())
         });
         TENTATIVE.set(true);
-        let locker = Locker { ticket, used, goes_first };
+        let locker = Locker { ticket, steps_back: used == Used::Not, goes_first };
         let waits = policy == Policy::Wait;
         let has_all = places.chunks(MOST_TABLES).all(|some| {
             send(&Order::Lock(Lock { locker, number, waits, places: some.to_vec() }));

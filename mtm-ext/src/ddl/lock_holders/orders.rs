@@ -3,7 +3,7 @@
 use super::table_names::Place;
 use mtm_core::Gid;
 use mtm_core::wire::{DecodeError, DecodeErrorKind, Reader, Writer};
-use mtm_node::lock_manager::{Locker, Ticket, Used};
+use mtm_node::lock_manager::{Locker, Ticket};
 
 /// So many tables go in one order: a proxy takes messages of 64 kB.
 pub(super) const MOST_TABLES: usize = 256;
@@ -65,14 +65,6 @@ impl Kind {
     }
 }
 
-fn decode_used(r: &mut Reader<'_>) -> Result<Used, DecodeError> {
-    let (unknown, number) = (r.error(DecodeErrorKind::Unknown("use of a table")), r.u8()?);
-    [Used::Not, Used::Read, Used::Written]
-        .into_iter()
-        .find(|one| *one as u8 == number)
-        .ok_or(unknown)
-}
-
 /// From a proxy to its locker, in one byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -106,7 +98,7 @@ impl Order {
             Self::Lock(Lock { locker, number, waits, places }) => {
                 w.u8(b'l');
                 locker.ticket.encode(&mut w);
-                w.u8(locker.used as u8);
+                w.u8(u8::from(locker.steps_back));
                 w.u8(u8::from(locker.goes_first));
                 w.u64(*number);
                 w.u8(u8::from(*waits));
@@ -136,7 +128,7 @@ impl Order {
             b'l' => {
                 let locker = Locker {
                     ticket: Ticket::decode(&mut r)?,
-                    used: decode_used(&mut r)?,
+                    steps_back: r.u8()? != 0,
                     goes_first: r.u8()? != 0,
                 };
                 let (number, waits, mut places) = (r.u64()?, r.u8()? != 0, Vec::new());
@@ -165,7 +157,7 @@ mod tests {
         let node = NodeId::new(2).unwrap();
         let locker = Locker {
             ticket: Ticket { clock: 5, node, place: 9 },
-            used: Used::Read,
+            steps_back: true,
             goes_first: false,
         };
         let place = Place { schema: b"public".to_vec(), name: b"a b".to_vec(), mode: 8 };

@@ -173,12 +173,7 @@ fn hand_over(held: &mut Vec<Held>) {
 }
 
 fn lock(order: &Lock, held: &mut Vec<Held>) -> Answer {
-    let is_strongest =
-        |(place, _): &(Place, _)| u32::from(place.mode) == pg_sys::AccessExclusiveLock;
-    let excludes_readers = order.places.iter().any(is_strongest);
-    shmem::row_locks(|locks| {
-        locks.begin_proxy(me(), order.locker).excludes_readers = excludes_readers
-    });
+    shmem::row_locks(|locks| _ = locks.begin_proxy(me(), order.locker));
     proxies::call_watch();
     report(STATE_RUNNING);
     let until = (!order.waits).then(|| proc::now().plus_us(GRACE_US));

@@ -13,6 +13,7 @@
 #include "access/printtup.h"
 #include "access/twophase.h"
 #include "access/twophase_rmgr.h"
+#include "access/xact.h"
 #include "access/xlog.h"
 #include "access/xlogreader.h"
 #include "access/xlogutils.h"
@@ -48,6 +49,7 @@
 #include "replication/logicalworker.h"
 #include "replication/message.h"
 #include "replication/walsender_private.h"
+#include "storage/latch.h"
 #include "storage/lmgr.h"
 #include "storage/lock.h"
 #include "storage/lwlock.h"
@@ -62,6 +64,7 @@
 #include "utils/relmapper.h"
 #include "utils/snapmgr.h"
 #include "utils/timeout.h"
+#include "utils/timestamp.h"
 
 #undef printf
 #include <stdio.h>

@@ -625,7 +625,7 @@ fn lockers_of_one_node_stay_behind_earlier_writers(a: &Arena) -> Result<()> {
 /// They wait for a locker who waits for him, wherever the three are.
 fn who_is_waited_for_passes_the_writers_behind(a: &Arena) -> Result<()> {
     table(a, "tl_user")?;
-    table(a, "tl_used")?;
+    table(a, "tl_also")?;
     let (user, writer) = (a.on(1)?, a.on(3)?);
     user.run("SET lock_timeout = '30s'")?;
     let passes = |node: usize, uses: &str, wanted: &str, mode: &str| -> Result<()> {
@@ -651,7 +651,7 @@ fn who_is_waited_for_passes_the_writers_behind(a: &Arena) -> Result<()> {
         // On one server the locker has not come to the second table.
         match a.cluster.kind {
             Kind::Multimaster => {
-                passes(1, "DELETE FROM tl_used", "tl_used, tl_user IN EXCLUSIVE", "EXCLUSIVE")
+                passes(1, "DELETE FROM tl_also", "tl_also, tl_user IN EXCLUSIVE", "EXCLUSIVE")
             }
             _ => Ok(()),
         }

@@ -88,6 +88,11 @@ impl Coordinator {
         self.kept = kept;
     }
 
+    /// What [`Self::keep`] has said, until [`Self::let_go`].
+    pub const fn is_kept(&self) -> bool {
+        self.kept
+    }
+
     /// The decision waits for the commit record, whatever a crash leaves.
     pub const fn hold(&mut self) {
         self.held = true;

@@ -177,6 +177,9 @@ pub struct Plan {
     pub readers_wait: bool,
     /// A minority is lost as the cluster heals. Only from seed 60,000,000 on.
     pub minority: bool,
+    /// Own transactions leave before their announcement is durable (specs/adr/0010). Only from seed
+    /// 70,000,000 on.
+    pub unflushed: bool,
     /// A rule broken on purpose.
     pub planted: Option<Planted>,
     /// Messages and streams.
@@ -215,6 +218,9 @@ pub(crate) const READERS_FROM: u64 = 30_000_000;
 /// See [`Plan::minority`].
 const MINORITY_FROM: u64 = 60_000_000;
 
+/// See [`Plan::unflushed`].
+pub(crate) const UNFLUSHED_FROM: u64 = 70_000_000;
+
 /// What kind of trouble a history is biased to; plain chance reaches some rules too rarely.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Flavour {
@@ -247,6 +253,8 @@ pub enum Flavour {
     Latecomer,
     /// A standby is promoted under load, and the two others fail as it joins. Only looked at on demand.
     Heir,
+    /// An origin crashes with transactions that others have got and its own disk has not, and is soon back.
+    Blackout,
 }
 
 impl Plan {
@@ -258,6 +266,9 @@ impl Plan {
             2 | 4 if seed >= STRAGGLERS_FROM => Self::flavoured(seed, shape, Flavour::Sitters),
             7 if seed >= RETURNS_FROM && shape.nodes() > 2 => {
                 Self::flavoured(seed, shape, Flavour::Returns)
+            }
+            3 if seed >= UNFLUSHED_FROM && seed % 16 == 3 => {
+                Self::flavoured(seed, shape, Flavour::Blackout)
             }
             3 => Self::flavoured(seed, shape, Flavour::Deaf),
             5 => Self::flavoured(seed, shape, Flavour::Users),
@@ -283,6 +294,7 @@ impl Plan {
             Flavour::Forgetful => forgetful(&mut rng, &mut plan),
             Flavour::Latecomer => latecomer(&mut rng, &mut plan),
             Flavour::Heir => heir(&mut rng, &mut plan),
+            Flavour::Blackout => blackout(&mut rng, &mut plan),
         }
         plan
     }
@@ -321,6 +333,7 @@ impl Plan {
             older: older(seed, shape),
             readers_wait: seed >= READERS_FROM && older(seed, shape).is_empty(),
             minority: seed >= MINORITY_FROM,
+            unflushed: seed >= UNFLUSHED_FROM,
             planted: None,
             latency: Slowness::new(&mut rng, 500_000),
             disk: Slowness::new(&mut rng, 100_000),
@@ -569,6 +582,28 @@ fn forgetful(rng: &mut Rng, plan: &mut Plan) {
             plan.faults.push((heard, Fault::Mend(origin, peer)));
         }
         at = heard + rng.between(400_000, 600_000);
+    }
+    plan.faults.sort_by_key(|(at, _)| *at);
+    plan.transactions.sort_by_key(|t| t.at_us);
+}
+
+fn blackout(rng: &mut Rng, plan: &mut Plan) {
+    let nodes = plan.shape.nodes();
+    plan.faults.retain(|_| rng.chance(30));
+    let mut at = rng.between(150_000, 250_000);
+    while at + 300_000 < plan.heal_at_us {
+        let origin = rng.below(nodes as u64) as usize;
+        // The first ones are durable, so the others may leave.
+        clients(plan, origin, 200..212, (at - 4_000, 1_000), 1_000_000);
+        plan.faults.push((at, Fault::SlowDisk(origin, 1_000)));
+        let crash = at + rng.between(2_000, 20_000);
+        plan.faults.push((crash, Fault::Crash(origin)));
+        plan.faults.push((crash + 1, Fault::SlowDisk(origin, 1)));
+        let back = crash + if rng.chance(70) { rng.between(1_000, 5_000) } else { 250_000 };
+        plan.faults.push((back, Fault::Restart(origin)));
+        // Some come while it is in its old generation still.
+        clients(plan, origin, 212..224, (back, 12_000), 1_000_000);
+        at = back + rng.between(300_000, 600_000);
     }
     plan.faults.sort_by_key(|(at, _)| *at);
     plan.transactions.sort_by_key(|t| t.at_us);

@@ -1,6 +1,6 @@
 //! Rules broken on purpose: the simulator must notice every one of them.
 
-use crate::plan::{Flavour, KEEPING_FROM, Plan, READERS_FROM, Shape};
+use crate::plan::{Flavour, KEEPING_FROM, Plan, READERS_FROM, Shape, UNFLUSHED_FROM};
 use mtm_generations::Bug as Election;
 use mtm_node::Bug as Commit;
 
@@ -185,6 +185,9 @@ pub const CASES: &[Case] = &[
     from(READERS_FROM, directed(Commit::RestartedAnswers, THREE, Flavour::Forgetful, 500)),
     from(READERS_FROM, directed(Commit::AsksLater, THREE, Flavour::Latecomer, 500)),
     from(READERS_FROM, driver(Driver::SnapshotAgain, THREE, 500)),
+    from(UNFLUSHED_FROM, directed(Commit::AnyNumberLeaves, THREE, Flavour::Blackout, 500)),
+    from(UNFLUSHED_FROM, directed(Commit::NothingSkipped, THREE, Flavour::Blackout, 500)),
+    from(UNFLUSHED_FROM, directed(Commit::LostIsFinished, THREE, Flavour::Blackout, 2_000)),
     from(2_400, driver(Driver::HeldEarly, THREE, 500)),
     driver(Driver::OriginByOrigin, THREE, 50),
     driver(Driver::CleanAnyNumber, Shape::Referee, 20),

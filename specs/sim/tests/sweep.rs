@@ -66,6 +66,22 @@ fn who_does_not_know_tells_readers_nothing() {
     }
 }
 
+/// An origin loses what others have got before its flush (specs/adr/0010).
+#[test]
+fn what_left_unflushed_ends_alike_everywhere() {
+    for shape in [Shape::Nodes(3), Shape::Nodes(5), Shape::Referee] {
+        let mut lost = 0;
+        for seed in 70_000_000..70_000_050 {
+            for plan in [Plan::new(seed, shape), Plan::flavoured(seed, shape, Flavour::Blackout)] {
+                let verdict = run(&plan, false);
+                assert_eq!(verdict.violation, None, "seed {seed} {shape:?}");
+                lost += verdict.coverage.lost_unflushed;
+            }
+        }
+        assert!(lost > 20, "{shape:?}: {lost}");
+    }
+}
+
 /// Some clients sit on a row while others want it; everybody else goes on.
 #[test]
 fn stragglers_stop_nobody() {

@@ -17,6 +17,7 @@ mod retry;
 mod settle;
 mod stragglers;
 mod table_capacity;
+mod unflushed;
 
 pub use crate::peer_message::FinishedExcept;
 pub use io::{Effect, Found, Input, Misuse, Outcome, Rejection};
@@ -49,6 +50,12 @@ pub struct Core {
     passes_stragglers: bool,
     /// Readers of all nodes wait for what their node holds.
     readers_wait: bool,
+    /// Own transactions may leave before their announcement is durable.
+    sends_unflushed: bool,
+    /// The highest own number whose announcement was flushed since the start.
+    flushed: Option<Xid>,
+    /// The last generation in which own transactions may have left that a crash has lost here.
+    restarted_in: Option<GenNum>,
     /// What recovery has asked for and is not durable yet.
     recovery_work: u32,
     retry_us: u64,
@@ -74,6 +81,9 @@ impl Core {
             holds_decisions: false,
             passes_stragglers: false,
             readers_wait: false,
+            sends_unflushed: false,
+            flushed: None,
+            restarted_in: None,
             recovery_work: 0,
             retry_us,
             next_retry: None,

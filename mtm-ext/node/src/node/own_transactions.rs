@@ -76,6 +76,7 @@ impl Node<'_> {
 
     pub(super) fn announcement_durable(&mut self, gid: Gid, out: &mut Outbox<Effect>) {
         self.core.retention.announced(gid.xid);
+        self.core.flushed = self.core.flushed.max(Some(gid.xid));
         self.count(gid, Coordinator::announced, out);
     }
 

@@ -2,7 +2,7 @@
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 31] = [
         Self::NoBarrier,
         Self::DecideRace,
         Self::SwitchKeep,
@@ -31,6 +31,9 @@ impl Bug {
         Self::AnyAnswer,
         Self::RestartedAnswers,
         Self::AsksLater,
+        Self::AnyNumberLeaves,
+        Self::NothingSkipped,
+        Self::LostIsFinished,
     ];
 }
 
@@ -94,4 +97,10 @@ pub enum Bug {
     RestartedAnswers,
     /// The origin is asked in a later generation, too, in which others decide.
     AsksLater,
+    /// A transaction leaves unflushed however far its number is above the last durable one.
+    AnyNumberLeaves,
+    /// A restart uses the numbers again that may have left unflushed.
+    NothingSkipped,
+    /// A restarted node calls finished what may have left unflushed, in the same generation.
+    LostIsFinished,
 }

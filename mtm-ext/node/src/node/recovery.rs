@@ -53,6 +53,7 @@ impl Node<'_> {
         if !self.core.membership.is_fenced() && !self.planted(Bug::NoFence) {
             return Err(Misuse::NotFenced);
         }
+        let next = self.skip_unflushed(next);
         self.core.retention.go_on_with(next);
         self.count_saved_stragglers();
         self.generation(now, generations::Input::Fenced(false), out)?;

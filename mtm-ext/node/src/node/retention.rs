@@ -82,9 +82,9 @@ impl Retention {
     }
 
     /// After a restart. A number of which nothing was durable is used again, maybe in the same
-    /// generation: nobody has heard of that transaction, since a walsender reads only what is
-    /// flushed, votes and the outcome of what was given up are asked for only after that, an abort
-    /// round begins with a durable record, and no progress was said beyond `durable`.
+    /// generation: nobody has heard of that transaction, since `next` is above those that may have
+    /// left unflushed, votes and the outcome of what was given up are asked for only after the flush,
+    /// an abort round begins with a durable record, and no progress was said beyond `durable`.
     pub(super) fn go_on_with(&mut self, next: Xid) {
         self.next_number = next.max(self.next_number);
         // Also of those that a recovery has dropped, of which nothing is found: others may have them in their
@@ -228,8 +228,8 @@ impl Node<'_> {
         let dropped = self.dropped();
         let retention = &self.core.retention;
         let num = self.core.membership.current().generation.num;
-        // Numbers are consecutive: none below will be announced any more.
-        let own = retention.durable.max(retention.forgotten[me.index()]);
+        // Numbers only grow: none below will be announced any more.
+        let own = self.own_known_below();
         let mut below = NOTHING;
         for (i, below) in below.iter_mut().enumerate() {
             *below = retention.said[i].1[i].max(retention.forgotten[i]);

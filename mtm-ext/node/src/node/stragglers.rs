@@ -6,7 +6,7 @@
 //! what they have finished beyond such transactions, and name these. Whoever forgets what is below a number
 //! keeps those in its table, whatever it has of them: "below, and not in the table" still means "finished by all".
 
-use super::retention::{Below, Retention};
+use super::retention::Below;
 use super::{Bug, Effect, Node};
 use crate::entry::{Entry, Role};
 use crate::peer_message::{FinishedExcept, NAMED, PeerMessage};
@@ -60,11 +60,11 @@ impl Node<'_> {
         let generation = self.core.membership.current().generation;
         let (num, members, me) = (generation.num, generation.members, self.me());
         for origin in members {
-            let Retention { said, durable, forgotten, .. } = &self.core.retention;
+            let said = &self.core.retention.said;
             let at = origin.index();
             let first = said[me.index()].1[at];
             let end = match &said[at] {
-                _ if origin == me => (*durable).max(forgotten[at]),
+                _ if origin == me => self.own_known_below(),
                 (its, below) if *its == num => below[at],
                 _ => continue,
             };

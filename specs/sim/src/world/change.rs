@@ -227,6 +227,7 @@ impl World {
         (host.confirmed, host.known) = (confirmed, known);
         (host.born, host.birth) = (true, Some((elected.generation.num, base)));
         host.life += 1;
+        host.sent.clear();
         host.forget(&self.plan, seed);
         self.recount(n);
         self.restart(n);

@@ -72,6 +72,9 @@ impl World {
             host.state =
                 host.states.iter().rev().find(old).expect("the first one is always there").1;
         }
+        let has_left = |r: &&Record| matches!(r, Record::Announce(gid, ..) if host.sent.contains_key(&gid.xid));
+        self.coverage.lost_unflushed +=
+            host.db.wal[survive..].iter().filter(has_left).count() as u64;
         host.db.keeps &= self.plan.planted != Some(Planted::Driver(Driver::KeptLost));
         host.db.crash(survive);
         host.db.keeps = self.plan.keeps;
@@ -85,6 +88,11 @@ impl World {
         let host = &mut self.hosts[i];
         let seed = self.rng.next();
         host.forget(&self.plan, seed);
+        // Its walsenders begin anew, also if nobody has seen it down.
+        for peer in &mut self.hosts {
+            let receiver = &mut peer.receivers[i];
+            receiver.at = receiver.told;
+        }
         self.recount(i);
     }
 

@@ -100,6 +100,8 @@ pub(crate) struct Receiver {
     pub(crate) connected: bool,
     /// Next record of the peer's WAL to be decoded for it.
     pub(crate) at: usize,
+    /// The last place there that it was told: none that a crash may write anew.
+    pub(crate) told: usize,
     /// When the last transaction arrives: a stream keeps its order.
     pub(crate) arrives: u64,
     /// Transactions to be delivered again.
@@ -135,6 +137,8 @@ pub(crate) struct Host {
     pub(crate) catching_up: Option<(GenNum, usize, usize)>,
     /// Counts restarts: what an earlier life had begun does not go on.
     pub(crate) life: u64,
+    /// Numbers of its transactions that have left, with the life in which they did.
+    pub(crate) sent: BTreeMap<Xid, u64>,
     pub(crate) core: Core,
     pub(crate) slots: Vec<Slot<Entry>>,
     /// Users' two-phase transactions, and which operations hold them.
@@ -208,6 +212,7 @@ impl Host {
             standby: Standby::default(),
             catching_up: None,
             life: 0,
+            sent: BTreeMap::new(),
             core: core(plan, state, seed, false),
             slots: vec![Slot::FREE; places],
             users: vec![Slot::FREE; USERS],
@@ -292,6 +297,11 @@ impl Host {
     pub(crate) fn local(&mut self, gid: &Gid) -> LocalXid {
         let node = Node::new(&mut self.core, &mut self.slots);
         node.transaction(gid).map_or(LocalXid(0), |entry| entry.local)
+    }
+
+    /// Whether an own transaction may leave before its announcement is durable.
+    pub(crate) fn may_send_unflushed(&mut self, gid: &Gid) -> bool {
+        Node::new(&mut self.core, &mut self.slots).may_send_unflushed(gid)
     }
 
     /// What its clock shows at this time of the world.

@@ -129,6 +129,9 @@ impl World {
             let kept = host.db.keeps && announced.is_some_and(|body| is_kept(&gid, body));
             Node::new(&mut host.core, &mut host.slots).keep(gid, kept);
             self.feed(i, Input::AnnouncementWritten(gid));
+            if self.hosts[i].may_send_unflushed(&gid) {
+                self.decode_for_all(i);
+            }
         }
         if let Then::Committed(gid) = then
             && self.is_told(i, &gid)

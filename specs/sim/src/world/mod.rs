@@ -54,6 +54,8 @@ pub struct Coverage {
     pub refused: u64,
     /// Crashes of one node.
     pub crashes: u64,
+    /// Transactions that had left their origin, whose crash then lost their announcement.
+    pub lost_unflushed: u64,
     /// Messages lost.
     pub lost_messages: u64,
     /// Switches to another generation, by all nodes together.
@@ -98,7 +100,7 @@ pub struct Coverage {
 
 impl Coverage {
     /// The number of each thing, with its name.
-    pub fn counts(&self) -> [(&'static str, u64); 31] {
+    pub fn counts(&self) -> [(&'static str, u64); 32] {
         [
             ("histories", self.histories),
             ("steps", self.steps),
@@ -111,6 +113,7 @@ impl Coverage {
             ("unknown", self.unknown),
             ("refused", self.refused),
             ("crashes", self.crashes),
+            ("lost_unflushed", self.lost_unflushed),
             ("freezes", self.freezes),
             ("clock_steps", self.clock_steps),
             ("lost_messages", self.lost_messages),
@@ -148,6 +151,7 @@ impl Coverage {
             unknown,
             refused,
             crashes,
+            lost_unflushed,
             lost_messages,
             switches,
             recoveries,
@@ -180,6 +184,7 @@ impl Coverage {
         *unknown += o.unknown;
         *refused += o.refused;
         *crashes += o.crashes;
+        *lost_unflushed += o.lost_unflushed;
         *lost_messages += o.lost_messages;
         *switches += o.switches;
         *recoveries += o.recoveries;
@@ -547,6 +552,8 @@ impl World {
         let mut machine = Node::new(&mut host.core, &mut host.slots);
         machine.pass_stragglers(self.plan.knows_stragglers(i, self.now.0));
         machine.set_readers_wait(self.plan.knows_readers(i, self.now.0));
+        machine
+            .set_sends_unflushed(self.plan.unflushed && self.plan.knows_stragglers(i, self.now.0));
         let settled = early && machine.membership().wanted().is_none();
         let before = settled.then(|| machine.held().collect());
         let result = machine.step(now, input, &mut out);

@@ -128,7 +128,8 @@ impl World {
                 receiver.connected = linked;
                 receiver.connection += 1;
                 // At least once: a stream begins again somewhat earlier.
-                receiver.at = receiver.at.saturating_sub(back);
+                receiver.at = receiver.told.saturating_sub(back);
+                receiver.told = receiver.at;
                 receiver.held.clear();
             }
             if linked {
@@ -137,21 +138,36 @@ impl World {
         }
     }
 
-    /// A walsender decodes what is new in the flushed WAL: announcements of its own node whose
-    /// transaction is still in progress.
+    /// A walsender decodes what is new in the WAL: announcements of its own node whose transaction is
+    /// still in progress, up to the first one that must be flushed before.
     pub(super) fn decode(&mut self, from: usize, to: usize) {
         if !self.linked(from, to) || !self.hosts[to].receivers[from].connected {
             return;
         }
-        let flushed = self.hosts[from].db.flushed;
-        let start = self.hosts[to].receivers[from].at.min(flushed);
-        self.hosts[to].receivers[from].at = flushed;
-        for at in start..flushed {
+        let (flushed, written) = (self.hosts[from].db.flushed, self.hosts[from].db.wal.len());
+        let start = self.hosts[to].receivers[from].at.min(written);
+        let mut end = start.max(flushed);
+        for at in end..written {
+            if let Record::Announce(gid, ..) = self.hosts[from].db.wal[at] {
+                if !self.hosts[from].may_send_unflushed(&gid) {
+                    break;
+                }
+                end = at + 1;
+            }
+        }
+        let receiver = &mut self.hosts[to].receivers[from];
+        (receiver.at, receiver.told) = (end, flushed);
+        for at in start..end {
             let Record::Announce(gid, body, _) = self.hosts[from].db.wal[at].clone() else {
                 continue;
             };
             if self.hosts[from].backend_of(&gid).is_none() {
                 continue;
+            }
+            let host = &mut self.hosts[from];
+            if *host.sent.entry(gid.xid).or_insert(host.life) != host.life && self.plan.unflushed {
+                self.oracle
+                    .violated("OneNumber", format!("{gid} has the number of an earlier one"));
             }
             let us = self.latency();
             let arrives = (self.now.0 + us).max(self.hosts[to].receivers[from].arrives);

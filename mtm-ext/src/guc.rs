@@ -37,6 +37,8 @@ pub static COMMIT_RETRIES: GucSetting<i32> = GucSetting::<i32>::new(3);
 pub static STATEMENT_RETRIES: GucSetting<i32> = GucSetting::<i32>::new(5);
 /// Tell the others of a commit before its record is flushed here (specs/adr/0009).
 pub static EARLY_DECISIONS: GucSetting<bool> = GucSetting::<bool>::new(true);
+/// Send a transaction while it is being flushed here (specs/adr/0010).
+pub static SEND_UNFLUSHED: GucSetting<bool> = GucSetting::<bool>::new(true);
 /// Wait for rows that transactions of other nodes have changed or locked.
 pub static ROW_LOCKS: GucSetting<bool> = GucSetting::<bool>::new(true);
 /// For so many rows of one transaction they do (specs/adr/0317).
@@ -305,6 +307,12 @@ pub fn init() {
             c"multimaster.early_decisions",
             c"Other nodes are told of a commit before its record is flushed here.",
             &EARLY_DECISIONS,
+            GucContext::Sighup,
+        ),
+        (
+            c"multimaster.send_unflushed",
+            c"Other nodes get a transaction while it is being flushed here.",
+            &SEND_UNFLUSHED,
             GucContext::Sighup,
         ),
         (

@@ -138,6 +138,7 @@ fn run(
             node.hold_decisions(paused);
             node.pass_stragglers(cluster::writes(Protocol::THIRD));
             node.set_readers_wait(cluster::writes(Protocol::THIRD));
+            node.set_sends_unflushed(cluster::writes(Protocol::THIRD));
             let elects = matches!(input, Input::Generation(_));
             let were_online = elects && are_all_online(&node);
             unseen.iter().for_each(|gid| node.holds_back(gid));

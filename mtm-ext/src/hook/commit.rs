@@ -358,13 +358,18 @@ pub(super) fn announce(
         write_marker(&gid);
         LogRecord::AnnouncedWith(&gid, xid, followers).write()
     };
+    let mut leaves = false;
     machine::feed_after(Input::AnnouncementWritten(gid), |state| {
         if kept && let Some(mut node) = state.node() {
             node.keep(gid, true);
+            leaves = guc::SEND_UNFLUSHED.get() && node.may_send_unflushed(&gid);
         }
     });
     IN_BARRIER.set(false);
-    walwake::flush_for_streams(announced);
+    match leaves {
+        true => walwake::flush_beside_streams(announced),
+        false => walwake::flush_for_streams(announced),
+    }
     let mut next = None;
     machine::feed_after(Input::AnnouncementDurable(gid), |state| {
         next = state.groups.flushed(proc::my_procno(), proc::now());

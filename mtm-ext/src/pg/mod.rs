@@ -51,6 +51,7 @@ pub mod timeouts;
 pub mod unguarded;
 pub mod waitset;
 pub mod wal;
+pub mod wal_buffers;
 pub mod walscan;
 pub mod walwake;
 pub mod whole_errors;

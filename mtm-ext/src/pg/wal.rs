@@ -22,6 +22,12 @@ pub fn flushed() -> Lsn {
     Lsn(unsafe { unguarded::GetFlushRecPtr(core::ptr::null_mut()) })
 }
 
+/// The number of the file that has this position.
+pub fn segment_of(lsn: Lsn) -> u64 {
+    // SAFETY: a variable of the server.
+    lsn.0 / u64::from(unsafe { pg_sys::wal_segment_size }.cast_unsigned())
+}
+
 /// End of this process' last commit record, which need not be durable.
 pub fn last_commit() -> Lsn {
     // SAFETY: a plain variable of this process.

@@ -7,11 +7,12 @@
 //! they skip those records with the next announcement, or at the latest [`WAKE_EVERY_US`] later as
 //! long as the load goes on, so that little is left to skip when an announcement is waited for.
 
-use super::{compat, proc, shmem, unguarded, wal};
+use super::compat::{self, server};
+use super::{proc, shmem, unguarded, wal};
 use core::cell::Cell;
-use core::ffi::c_int;
+use core::ffi::{c_int, c_long};
 use core::sync::atomic::Ordering;
-use mtm_core::Lsn;
+use mtm_core::{Instant, Lsn};
 use pgrx::pg_sys;
 
 /// How far our streams may fall behind in records that they skip.
@@ -54,8 +55,78 @@ pub fn flush_quietly(end: Lsn) {
 /// writes them to disk, which may be one that flushes quietly.
 pub fn flush_for_streams(end: Lsn) {
     flush_quietly(end);
+    wake();
+}
+
+/// The same for records that they may send meanwhile.
+pub fn flush_beside_streams(end: Lsn) {
+    let header = shmem::header();
+    header.unflushed.fetch_max(end.0, Ordering::AcqRel);
+    wake();
+    flush_quietly(end);
+    let lacks = |peer: &shmem::Peer| {
+        peer.walsender_pid.load(Ordering::Acquire) != 0
+            && peer.copied_lsn.load(Ordering::Acquire) < end.0
+    };
+    if header.peers_set().iter().map(shmem::peer).any(lacks) {
+        wake();
+    }
+}
+
+/// This walsender need not be woken for the flush of what lies before `end`.
+pub fn has_copied(end: Lsn) {
+    if let Some(node) = streams_to() {
+        shmem::peer(node).copied_lsn.store(end.0, Ordering::Release);
+    }
+}
+
+fn wake() {
     shmem::header().streams_woken_us.store(proc::now().0, Ordering::Relaxed);
     compat::wake_walsenders();
+}
+
+/// As long as this is there, a walsender misses none of the wakeups that all walsenders get.
+#[derive(Debug)]
+pub struct Wakeups(());
+
+impl Wakeups {
+    /// Before it looks whether there is something to read.
+    pub fn expect() -> Self {
+        compat::join_walsenders();
+        Self(())
+    }
+
+    /// Waits for one, as the server's walsender waits for the log. `false` if its loop must go on instead: the peer has
+    /// said something, settings have changed, or it is time.
+    pub fn wait(self, until: Instant) -> bool {
+        let ms = until.since(proc::now()).div_ceil(1000) as c_long;
+        let mut event = pg_sys::WaitEvent::default();
+        // SAFETY: the set of a process that serves a client, with the socket at this place, the latch and the postmaster.
+        unsafe {
+            let (socket, none) = (server::CLIENT_SOCKET_EVENT, core::ptr::null_mut());
+            pg_sys::ModifyWaitEvent(FeBeWaitSet, socket, pg_sys::WL_SOCKET_READABLE, none);
+            pg_sys::WaitEventSetWait(FeBeWaitSet, ms, &raw mut event, 1, server::WAIT_FOR_WAL);
+            if event.events & pg_sys::WL_POSTMASTER_DEATH != 0 {
+                pg_sys::proc_exit(1);
+            }
+            unguarded::ResetLatch(pg_sys::MyLatch);
+        }
+        proc::check_interrupts();
+        // SAFETY: a flag that a signal's handler sets.
+        let reloads = unsafe { (&raw const pg_sys::ConfigReloadPending).read_volatile() } != 0;
+        event.events == pg_sys::WL_LATCH_SET && ms > 0 && !reloads
+    }
+}
+
+impl Drop for Wakeups {
+    fn drop(&mut self) {
+        compat::leave_walsenders();
+    }
+}
+
+unsafe extern "C" {
+    /// `libpq/libpq.h`.
+    static FeBeWaitSet: *mut pg_sys::WaitEventSet;
 }
 
 /// Wakes walsenders if that is due. To be called where nobody waits for this process.
@@ -70,19 +141,24 @@ pub fn catch_up() {
     }
 }
 
-/// Tells this walsender that its peer has what is flushed by now. It sends a position after every
+/// Tells this walsender that its peer has what is flushed or `read` by now. It sends a position after every
 /// record otherwise, one more packet and one more wakeup of the receiver for each transaction.
 /// The position comes with the transaction itself; when nothing is announced, it is sent as usual.
-pub fn position_is_known() {
+pub fn position_is_known(read: Lsn) {
     // SAFETY: a walsender's own slot in shared memory; an aligned word is written at once. What
     // the peer really reported overwrites it with the next report.
     unsafe {
         let mine = pg_sys::MyWalSnd;
         if pg_sys::am_walsender && !mine.is_null() {
-            (&raw mut (*mine).write)
-                .write_volatile(unguarded::GetFlushRecPtr(core::ptr::null_mut()));
+            (&raw mut (*mine).write).write_volatile(wal::flushed().max(read).0);
         }
     }
+}
+
+/// Up to where this walsender's peer knows the log, as far as it has said so or is about to.
+pub fn known_position() -> Lsn {
+    // SAFETY: as above.
+    Lsn(unsafe { pg_sys::MyWalSnd.as_ref() }.map_or(0, |mine| mine.write))
 }
 
 /// Whose stream this walsender serves, if it is a peer's.

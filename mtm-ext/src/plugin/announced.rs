@@ -6,7 +6,7 @@ use super::shared::{
     user_prepared, write,
 };
 use super::state::{Current, Kept, Plugin};
-use super::{group, locks, stream};
+use super::{group, locks, stream, unflushed};
 use crate::pg::reorder_buffer as flags;
 use crate::pg::{shmem, unguarded, walwake};
 use crate::rows::{Encoded, Unshippable};
@@ -155,7 +155,7 @@ pub(super) unsafe extern "C-unwind" fn message(
         } else if !transactional && prefix == USER_PREPARED_PREFIX.as_bytes() {
             // The commit record of a first operation.
             let gid = user_prepared(content).gid;
-            send(ctx, &StreamMessage::CommitMark { gid, lsn: Lsn(lsn) });
+            send(ctx, &StreamMessage::CommitMark { gid, lsn: unflushed::place(Lsn(lsn)) });
         } else if transactional && prefix == MARKER_PREFIX.as_bytes() {
             take_marker(ctx, txn, content);
         } else if !transactional && prefix == PREFIX.as_bytes() {
@@ -193,7 +193,8 @@ unsafe fn replay(
         if txn.is_null() || (*txn).xid != xid {
             pgrx::error!("announcement of {gid} in transaction {:?}", txn.as_ref().map(|t| t.xid));
         }
-        walwake::position_is_known();
+        unflushed::await_permission(&gid, Lsn(lsn));
+        walwake::position_is_known(Lsn(lsn));
         for child in &announced.children {
             let child = pg_sys::TransactionId::from(*child);
             pg_sys::ReorderBufferCommitChild((*ctx).reorder, xid, child, lsn, lsn);
@@ -204,7 +205,7 @@ unsafe fn replay(
             // there is one generation, nothing commits without every member's durable PREPARE.
             // So a stream that begins again never brings a finished transaction twice.
             stream::drop_early(ctx, xid.into_inner());
-            send_unavailable(ctx, gid, Lsn(lsn));
+            send_unavailable(ctx, gid, unflushed::place(Lsn(lsn)));
         } else if !followers.is_empty() {
             group::replay(ctx, announced.xid, gid, Lsn(lsn), followers);
         } else if !group::send_kept(ctx, txn, announced.xid, gid, Lsn(lsn)) {
@@ -259,6 +260,7 @@ pub(super) unsafe fn replay_one(ctx: Context, txn: Txn, gid: Gid, lsn: Lsn, chil
 unsafe fn start_piece(ctx: Context, gid: Gid, lsn: Lsn, children: Vec<u32>) {
     // SAFETY: the caller's promise.
     let plugin = unsafe { plugin(ctx) };
+    let lsn = unflushed::place(lsn);
     plugin.current = Some(Current { gid, lsn, children, first: true, failed: false });
     plugin.buffer.clear();
     if plugin.group.is_replaying() {

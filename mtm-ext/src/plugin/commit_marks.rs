@@ -7,9 +7,11 @@
 //! far that goes, right before it waits. Hence marks leave at each such look. It asks for answers,
 //! naming its place, also between two records; those places do not count: see
 //! [`mtm_logrep::stream::Keepalive::marked`]. When the server shuts down it only asks, and ends
-//! when its peer has confirmed all: then the place is told here.
+//! when its peer has confirmed all: then the place is told here. So it is where the stream waits
+//! for the log [by itself](unflushed).
 
 use super::shared::{Context, plugin, write};
+use super::unflushed::{self, Read};
 use crate::pg::walwake;
 use core::ffi::{c_char, c_int};
 use mtm_core::{Gid, Lsn};
@@ -29,6 +31,7 @@ pub(super) unsafe fn collect(ctx: Context) {
     unsafe {
         if pg_sys::am_walsender {
             let routine = &mut (*(*ctx).reader).routine;
+            plugin(ctx).marks.to_peer = walwake::streams_to().is_some();
             plugin(ctx).marks.read = routine.page_read.replace(read_page);
         }
     }
@@ -42,13 +45,20 @@ pub(super) unsafe fn mark(ctx: Context, gid: Gid, lsn: Lsn) {
     // SAFETY: the caller's promise.
     unsafe {
         let marks = &mut plugin(ctx).marks;
-        StreamMessage::CommitMark { gid, lsn }.encode(&mut marks.bytes);
-        // A function of SQL takes what is written at its end, also in a walsender.
-        let to_sql = !(*ctx).output_writer_private.is_null();
-        if marks.read.is_none() || to_sql || marks.bytes.len() >= MOST * MARK_BYTES {
+        StreamMessage::CommitMark { gid, lsn: unflushed::place(lsn) }.encode(&mut marks.bytes);
+        if marks.read.is_none() || is_for_sql(ctx) || marks.bytes.len() >= MOST * MARK_BYTES {
             write(ctx, &[]);
         }
     }
+}
+
+/// Whether a function of SQL reads, which takes what is written at its end, also in a walsender.
+///
+/// # Safety
+/// The context is being read from.
+unsafe fn is_for_sql(ctx: Context) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { !(*ctx).output_writer_private.is_null() }
 }
 
 /// Reads a page of the log, or more of it; what waits leaves before.
@@ -65,20 +75,37 @@ unsafe extern "C-unwind" fn read_page(
     // turns the server's errors into panics.
     unsafe {
         let ctx = (*reader).private_data.cast::<pg_sys::LogicalDecodingContext>();
-        if !plugin(ctx).marks.bytes.is_empty() {
-            write_between(ctx, &[]);
-            walwake::position_is_known();
+        let read_to = Lsn((*reader).EndRecPtr);
+        let send_marks = || {
+            if !plugin(ctx).marks.bytes.is_empty() {
+                write_between(ctx, &[]);
+                walwake::position_is_known(read_to);
+            }
+        };
+        if plugin(ctx).marks.to_peer && !is_for_sql(ctx) {
+            let idle = || {
+                send_marks();
+                if walwake::known_position() < read_to {
+                    tell_place(ctx, unflushed::place(read_to));
+                }
+            };
+            match unflushed::read_page(reader, (Lsn(page), length), Lsn(record), buffer, idle) {
+                Read::Got(got) => return got,
+                Read::Later => return -1,
+                Read::ByServer => {}
+            }
         }
+        send_marks();
         let Some(read) = plugin(ctx).marks.read else { return -1 };
         let got = crate::ffi::pg_guard_ffi_boundary(|| read(reader, page, length, record, buffer));
         if got < 0 {
-            tell_place(ctx, Lsn((*reader).EndRecPtr));
+            tell_place(ctx, read_to);
         }
         got
     }
 }
 
-/// There is nothing to read, and nothing to wait for: the server shuts down.
+/// There is nothing to read, and the server's own function does not say so.
 ///
 /// # Safety
 /// Where the log is read, with the end of the last record.

@@ -9,8 +9,8 @@
 //! for a peer that does not read, and serves its answers and the timeouts meanwhile. `sent_lsn` is
 //! behind by what one turn decodes at most; a peer that is told an older place confirms less.
 
-use super::{Context, moves, tried_rows};
-use crate::pg::{proc, unguarded};
+use super::{Context, moves, tried_rows, unflushed};
+use crate::pg::proc;
 use core::cell::Cell;
 use core::ffi::c_char;
 use pgrx::pg_sys;
@@ -108,11 +108,11 @@ unsafe fn decode(core: Option<Decode>, ctx: Context, buffer: *mut pg_sys::XLogRe
         }
         STREAM.set(core::ptr::null_mut());
         let reader = (*ctx).reader;
-        let flushed = unguarded::GetFlushRecPtr(core::ptr::null_mut());
+        let readable = unflushed::readable().0;
         let until = proc::now().plus_us(TURN_US);
         let place = || (*reader).EndRecPtr;
         let mut looked = place();
-        while place() < flushed {
+        while place() < readable {
             if place() - looked >= LOOK_BYTES {
                 looked = place();
                 if proc::now() >= until {

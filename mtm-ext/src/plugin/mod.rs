@@ -28,6 +28,7 @@ pub mod slot_limits;
 mod state;
 mod stream;
 mod tried_rows;
+mod unflushed;
 
 use crate::ddl;
 use crate::pg::callbacks::callbacks;

@@ -22,6 +22,8 @@ pub(super) struct Marks {
     pub(super) bytes: Vec<u8>,
     /// The walsender's own way to read the log; without one no mark waits.
     pub(super) read: pg_sys::XLogPageReadCB,
+    /// That walsender serves a peer.
+    pub(super) to_peer: bool,
     /// The last place told.
     pub(super) told: Lsn,
 }

@@ -54,6 +54,7 @@ fn watch() {
 
 /// The next monitor starts all of them again; two senders would get in each other's way.
 fn end_children() {
+    shmem::header().monitor.store(proc::NO_PROC, Ordering::Release);
     CHILDREN.with_borrow(|children| {
         for (_, child) in children.values() {
             if let Some(handle) = &child.handle {

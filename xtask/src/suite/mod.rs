@@ -166,6 +166,7 @@ mod temporary_names;
 mod time_zones;
 mod tripwire;
 mod twophase;
+mod unflushed;
 mod unique_builds;
 mod unlogged;
 mod unlogged_as_logged;
@@ -382,6 +383,7 @@ const GROUPS: &[&[Check]] = &[
     custom_settings::CHECKS,
     grouped::CHECKS,
     early::CHECKS,
+    unflushed::CHECKS,
     health::CHECKS,
     balancing::CHECKS,
     monitoring::CHECKS,

@@ -310,6 +310,12 @@ pub fn wake_walsenders() {
     unsafe { pg_sys::WalSndWakeup() }
 }
 
+/// This walsender is woken with the others until [`leave_walsenders`]. In version 15 it always is.
+pub const fn join_walsenders() {}
+
+/// See [`join_walsenders`].
+pub const fn leave_walsenders() {}
+
 /// Whether so many more processes find a place, without those that the server keeps for some.
 pub fn has_room(connections: c_int) -> bool {
     // SAFETY: a plain variable, and a count under the server's own lock.

@@ -314,6 +314,18 @@ pub fn wake_walsenders() {
     unsafe { pg_sys::WalSndWakeup(true, true) }
 }
 
+/// This walsender is woken with the others, once, until [`leave_walsenders`].
+pub fn join_walsenders() {
+    // SAFETY: the variable at which logical walsenders wait; the control block lives as long as the server.
+    unsafe { pg_sys::ConditionVariablePrepareToSleep(&raw mut (*pg_sys::WalSndCtl).wal_replay_cv) }
+}
+
+/// See [`join_walsenders`].
+pub fn leave_walsenders() {
+    // SAFETY: nothing happens if this process waits at no variable.
+    unsafe { pg_sys::ConditionVariableCancelSleep() };
+}
+
 /// Whether so many more processes find a place, without those that the server keeps for some.
 pub fn has_room(connections: c_int) -> bool {
     let mut free = 0;

@@ -65,6 +65,7 @@
 #include "utils/snapmgr.h"
 #include "utils/timeout.h"
 #include "utils/timestamp.h"
+#include "utils/wait_event.h"
 
 #undef printf
 #include <stdio.h>
@@ -144,6 +145,12 @@ main(void)
 #if PG_VERSION_NUM >= 170000
 	SHOW("TRANSACTION_TIMEOUT", "u32", TRANSACTION_TIMEOUT);
 #endif
+#if PG_VERSION_NUM >= 170000
+	SHOW("WAIT_FOR_WAL", "u32", WAIT_EVENT_WAL_SENDER_WAIT_FOR_WAL);
+#else
+	SHOW("WAIT_FOR_WAL", "u32", WAIT_EVENT_WAL_SENDER_WAIT_WAL);
+#endif
+	SHOW("CLIENT_SOCKET_EVENT", "i32", FeBeWaitSetSocketPos);
 	SHOW("SYNC_STANDBY_DEFINED", "u8", SYNC_STANDBY_DEFINED);
 	SHOW("HEAP_OPERATION", "u8", XLOG_HEAP_OPMASK);
 	SHOW("HEAP_DELETE", "u8", XLOG_HEAP_DELETE);

@@ -50,6 +50,8 @@ pub struct Peer {
     pub receiver: AtomicI32,
     /// The walsender that sends this node's transactions to it, 0 if none.
     pub walsender_pid: AtomicI32,
+    /// Up to where that has copied the log from its buffers, and needs no flush.
+    pub copied_lsn: AtomicU64,
     /// 1 while our receiver waits for an idle apply worker.
     pub wants_worker: AtomicU32,
     /// 1 when our receiver ends in good order, until the next one is to be started: without a pause.
@@ -166,6 +168,8 @@ pub struct Header {
     pub checkpoint_waits: AtomicU32,
     /// When walsenders were last woken for records that our streams skip; monotonic us.
     pub streams_woken_us: AtomicU64,
+    /// End of the last announcement that may leave before it is flushed.
+    pub unflushed: AtomicU64,
     /// A number for the database in which this node has found its referee; 0 if it has not.
     pub referee: AtomicU64,
     /// The generation for which the referee is to be asked, 0 if none.

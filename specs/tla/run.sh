@@ -30,13 +30,16 @@ fetch_jar() {
 header() { sed -n "s/^\\\\\\* $1: *//p" "$2" | head -n 1; }
 
 # What decides the outcome of a configuration: the modules and what it says itself, without comments.
-# No other module uses Numbers or SharedVotes, whose configurations are always run, or Readers and Appliers, which use none.
+# No other module uses Numbers or SharedVotes, whose configurations are always run, Unflushed, or Readers and Appliers, which use none.
 digest() (
   LC_ALL=C
-  GLOBIGNORE=$here/Numbers.tla:$here/SharedVotes.tla:$here/Readers.tla:$here/Appliers.tla
+  GLOBIGNORE=$here/Numbers.tla:$here/SharedVotes.tla:$here/Unflushed.tla:$here/Readers.tla:$here/Appliers.tla
   modules=("$here"/*.tla)
   module=$(header Module "$here/configs/$1.cfg")
-  case $module in Readers | Appliers) modules=("$here/$module.tla") ;; esac
+  case $module in
+    Readers | Appliers) modules=("$here/$module.tla") ;;
+    Unflushed) modules+=("$here/$module.tla") ;;
+  esac
   cat "${modules[@]}" "$here/configs/$1.cfg" |
     perl -0pe 's/\(\*.*?\*\)//gs; s/\\\*.*//g; s/[ \t]+$//gm; s/\n+/\n/g' | sha256sum | cut -d' ' -f1
 )

@@ -140,6 +140,35 @@ fn what_was_found_once_stays_mended() {
     }
 }
 
+/// A node that is alone and restarts gets no new generation without its referee. It must go on forgetting its own
+/// transactions, or they fill its table (specs/adr/0010).
+#[test]
+fn who_restarts_alone_needs_no_referee_to_forget() {
+    // A seed with few places in the table.
+    let mut plan = Plan::new(70_000_002, Shape::Referee);
+    let quick = Slowness { percent: 0, max_us: 0 };
+    (plan.latency, plan.disk, plan.write) = (quick, quick, quick);
+    (plan.refusals, plan.patience_us, plan.heal_at_us) = (0, 0, 5_000_000);
+    plan.faults = vec![
+        (500_000, Fault::Crash(1)),
+        (1_500_000, Fault::Crash(2)),
+        (2_600_000, Fault::Crash(0)),
+        (2_700_000, Fault::Restart(0)),
+    ];
+    let client = |n: u8| Transaction {
+        at_us: 3_000_000 + u64::from(n) * 30_000,
+        node: 0,
+        keys: vec![n],
+        think_us: 100,
+        patience_us: 500_000,
+        user: None,
+    };
+    plan.transactions = (0..60).map(client).collect();
+    let verdict = run(&plan, false);
+    assert_eq!(verdict.violation, None);
+    assert!(verdict.coverage.committed >= 60, "{:?}", verdict.coverage);
+}
+
 /// Either of two data nodes goes on with the referee when the other one is gone, not only the
 /// lower one.
 #[test]

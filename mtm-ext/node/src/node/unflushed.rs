@@ -44,8 +44,11 @@ impl Node<'_> {
     pub(super) fn own_known_below(&self) -> Xid {
         let retention = &self.core.retention;
         let forgotten = retention.forgotten[self.me().index()];
-        let num = self.core.membership.current().generation.num;
-        if self.core.restarted_in == Some(num) && !self.planted(Bug::LostIsFinished) {
+        let generation = self.core.membership.current().generation;
+        // Who is alone has sent nothing that anybody prepares, and gets no new generation while its referee is away.
+        let has_peers = generation.members.len() > 1;
+        let may_have_lost = self.core.restarted_in == Some(generation.num) && has_peers;
+        if may_have_lost && !self.planted(Bug::LostIsFinished) {
             return forgotten;
         }
         retention.durable.max(forgotten)

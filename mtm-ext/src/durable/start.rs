@@ -62,6 +62,8 @@ pub(super) fn found_at_start(
     // log tells of it.
     let mut kept: BTreeMap<Gid, LocalXid> = BTreeMap::new();
     let mut taken_back = BTreeSet::new();
+    // The checkpoint may know of one whose announcement the crash has lost: that is not left prepared.
+    let mut announced = BTreeSet::new();
     let scanned = walscan::scan(saved.start, |item| {
         if let Item::Message { prefix: KEPT_PREFIX, content, .. } = item {
             match Kept::decode(content) {
@@ -76,6 +78,9 @@ pub(super) fn found_at_start(
             Ok(Some(word)) => {
                 if let Word::AbortAccepted(gid) | Word::Closed(gid) = &word {
                     taken_back.insert(*gid);
+                }
+                if let Word::Announced { gid, .. } = &word {
+                    announced.insert(*gid);
                 }
                 if let Some(gid) = restart.read(word) {
                     rows.remove(&gid);
@@ -99,6 +104,7 @@ pub(super) fn found_at_start(
         // Of one that the commit log has dropped it says nothing; it was over long ago.
         let is_known = walscan::is_recent(*xid);
         restart.is_announced(gid)
+            && announced.contains(gid)
             && !taken_back.contains(gid)
             && !is_there
             && is_known

@@ -126,7 +126,7 @@ thread_local! {
 struct Found {
     kept: Kept,
     database: u32,
-    /// Before that nobody has heard of it, and its name may be used again.
+    /// Before that this node has not voted for it.
     announced: bool,
 }
 

@@ -4,6 +4,7 @@
 //! piece of shared memory, each page says which one it is, and each record has a checksum. So pages are copied without a
 //! lock, and only what the server's own reader accepts is used. If it accepts nothing, the flush is waited for.
 
+use super::wal;
 use core::ffi::{c_char, c_int};
 use mtm_core::Lsn;
 use pgrx::PgMemoryContexts;
@@ -130,9 +131,9 @@ impl WalBuffers {
         // new to it. Its memory is kept from one call to the next.
         unsafe {
             PgMemoryContexts::TopMemoryContext.switch_to(|_| {
-                pg_sys::XLogBeginRead(reader, from.0);
+                pg_sys::XLogBeginRead(reader, record_start(from).0);
                 (*reader).readLen = 0;
-                (*reader).seg.ws_segno = super::wal::segment_of(from);
+                (*reader).seg.ws_segno = wal::segment_of(from);
                 let mut error = core::ptr::null_mut();
                 while end < to.0
                     && let Some(record) = pg_sys::XLogReadRecord(reader, &raw mut error).as_ref()
@@ -145,6 +146,18 @@ impl WalBuffers {
         // Without a record, nothing is said of what the page has before it.
         if end == from.0 { 0 } else { end }
     }
+}
+
+/// Where the record begins that follows this position: behind the header, if it is a page's.
+fn record_start(after: Lsn) -> Lsn {
+    let header = match after.0 % PAGE {
+        1.. => 0,
+        0 if wal::segment_of(after) == wal::segment_of(Lsn(after.0 - 1)) => {
+            size_of::<pg_sys::XLogPageHeaderData>()
+        }
+        0 => size_of::<pg_sys::XLogLongPageHeaderData>(),
+    };
+    Lsn(after.0 + header.next_multiple_of(8) as u64)
 }
 
 /// Whether peers may get what follows a record that a crash still takes back. Not so for values of sequences and OIDs,

@@ -129,12 +129,13 @@ fn copied_to() -> Lsn {
 
 /// What a peer is told for a place that was read. With an earlier one it only gets more again when the stream breaks.
 pub(super) fn place(lsn: Lsn) -> Lsn {
-    lsn.min(wal::flushed())
+    // Who has never copied has read only what is durable, perhaps on a standby, which knows no flushed end.
+    if BUFFERS.with_borrow(Option::is_some) { lsn.min(wal::flushed()) } else { lsn }
 }
 
 /// Returns when a transaction may leave whose announcement has this `end`.
 pub(super) fn await_permission(gid: &Gid, end: Lsn) {
-    if end > wal::flushed() && machine::look(|node| node.may_send_unflushed(gid)) != Some(true) {
+    if place(end) < end && machine::look(|node| node.may_send_unflushed(gid)) != Some(true) {
         wal::flush(end);
     }
 }

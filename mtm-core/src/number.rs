@@ -14,7 +14,7 @@ impl fmt::Display for GenNum {
 }
 
 /// Number of a transaction among those of its origin, part of its [`crate::Gid`]: announcements are
-/// numbered consecutively, in the order in which they are stamped (specs/adr/0004). Not
+/// numbered in the order in which they are stamped; only a restart skips some (specs/adr/0004). Not
 /// PostgreSQL's: that is [`LocalXid`]. Only users' own two-phase transactions bear PostgreSQL's.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Xid(pub u64);

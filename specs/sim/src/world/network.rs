@@ -147,7 +147,7 @@ impl World {
         let (flushed, written) = (self.hosts[from].db.flushed, self.hosts[from].db.wal.len());
         let start = self.hosts[to].receivers[from].at.min(written);
         let mut end = start.max(flushed);
-        for at in end..written {
+        for at in start.max(flushed)..written {
             if let Record::Announce(gid, ..) = self.hosts[from].db.wal[at] {
                 if !self.hosts[from].may_send_unflushed(&gid) {
                     break;

@@ -48,10 +48,12 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 33] = [
+const ON_NEWEST: [&str; 35] = [
     "receiver_terminated_within",
     "last_values::",
     "commit::",
+    "unflushed::the_client_waits",
+    "unflushed::a_lost_transaction",
     "schema::",
     "roles::defaults_that_end",
     "^rights::",

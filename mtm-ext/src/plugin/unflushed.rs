@@ -5,9 +5,9 @@
 //! instead, and is given to that function only for what is flushed. After a crash other records stand where unflushed
 //! ones stood: a peer is told no place beyond the flushed log, since it would begin there again.
 
+use crate::guc;
 use crate::pg::wal_buffers::WalBuffers;
 use crate::pg::{proc, session, shmem, wal, walwake};
-use crate::{guc, machine};
 use core::cell::{Cell, RefCell};
 use core::ffi::{c_char, c_int};
 use core::sync::atomic::Ordering;
@@ -135,7 +135,8 @@ pub(super) fn place(lsn: Lsn) -> Lsn {
 
 /// Returns when a transaction may leave whose announcement has this `end`.
 pub(super) fn await_permission(gid: &Gid, end: Lsn) {
-    if place(end) < end && machine::look(|node| node.may_send_unflushed(gid)) != Some(true) {
+    let may = || shmem::node(|state| state.node().is_some_and(|node| node.may_send_unflushed(gid)));
+    if place(end) < end && !may() {
         wal::flush(end);
     }
 }

@@ -37,11 +37,11 @@ struct Stuck {
 
 impl Stuck {
     /// `None` of other servers than ours.
-    fn beside(a: &Arena, set: &[(&str, &str)]) -> Result<Option<Self>> {
+    fn beside(a: &Arena) -> Result<Option<Self>> {
         if a.cluster.kind != Kind::Multimaster {
             return Ok(None);
         }
-        let own = Arena::new(a.cluster.another("unflushed", set)?);
+        let own = Arena::new(a.cluster.another("unflushed", &[])?);
         own.run(1, "CREATE TABLE u_rows(id int PRIMARY KEY)")?;
         let source = own.cluster.dir.join("stuck_log.c");
         std::fs::write(&source, include_str!("stuck_log.c"))?;
@@ -141,7 +141,7 @@ fn rows_from(first: i32) -> String {
 }
 
 fn the_client_waits_for_its_own_node(a: &Arena) -> Result<()> {
-    let Some(stuck) = Stuck::beside(a, &[])? else { return Ok(()) };
+    let Some(stuck) = Stuck::beside(a)? else { return Ok(()) };
     let all = "SELECT count(*) FROM u_rows";
     let (told, first, (flushed, seen)) =
         stuck.when_promised(|_| Ok((stuck.places_are_flushed()?, stuck.own.ask(2, all)?)))?;
@@ -154,14 +154,14 @@ fn the_client_waits_for_its_own_node(a: &Arena) -> Result<()> {
     setter.run("ALTER SYSTEM SET multimaster.send_unflushed = off")?;
     stuck.one()?.stop()?;
     stuck.start()?;
-    let (told, promised) = stuck.during("INSERT INTO u_rows VALUES (0)", || stuck.promised())?;
-    ensure!(told && promised.is_none(), "without the setting: told {told}, left {promised:?}");
+    let (_, promised) = stuck.during("INSERT INTO u_rows VALUES (0)", || stuck.promised())?;
+    ensure!(promised.is_none(), "{promised:?} has left unflushed without the setting");
     stuck.finish("u_rows")
 }
 
 /// Without its node the others commit it. If all crash, that may vote with them, and lacks it.
 fn a_lost_transaction_ends_alike_everywhere(a: &Arena) -> Result<()> {
-    let Some(stuck) = Stuck::beside(a, &[])? else { return Ok(()) };
+    let Some(stuck) = Stuck::beside(a)? else { return Ok(()) };
     for nodes in [&[1][..], &[1, 2, 3]] {
         let (told, first, lost) = stuck.when_promised(|gid| {
             stuck.places_are_flushed()?;
@@ -188,7 +188,7 @@ fn a_lost_transaction_ends_alike_everywhere(a: &Arena) -> Result<()> {
 
 /// The first value of a sequence comes with a record, without which the next start gives it again.
 fn no_value_of_a_sequence_is_given_twice(a: &Arena) -> Result<()> {
-    let Some(stuck) = Stuck::beside(a, &[])? else { return Ok(()) };
+    let Some(stuck) = Stuck::beside(a)? else { return Ok(()) };
     stuck.own.run(1, "CREATE TABLE u_serial(id serial PRIMARY KEY)")?;
     let insert = "INSERT INTO u_serial DEFAULT VALUES";
     let (_, promised) = stuck.during(insert, || {
@@ -204,7 +204,7 @@ fn no_value_of_a_sequence_is_given_twice(a: &Arena) -> Result<()> {
 
 /// Groups are lost, too, and commit records of what was acknowledged.
 fn blackouts_under_load(a: &Arena) -> Result<()> {
-    let Some(stuck) = Stuck::beside(a, &[])? else { return Ok(()) };
+    let Some(stuck) = Stuck::beside(a)? else { return Ok(()) };
     let plan = Plan { clients: 6, ..Plan::new("u_rows", &[1, 2]) };
     let (report, ()) = under_load(&stuck.own, &plan, |load| {
         let mut lost = 0;

@@ -105,17 +105,16 @@ pub fn take_checkpoint(
     let Some(node) = header.me() else { return };
     let cluster = header.cluster_id.load(Ordering::Relaxed);
     let saved = Checkpoint { node, cluster, start, forgotten, next, remembered, users, stragglers };
-    // It may name a transaction that began after `start`, and that peers hold. If a crash lost all records of that, another
-    // one would get its number in this server, and that one's commit would pass for its own.
-    walscan::flush_before(wal::inserted());
     if let Err(error) = save(&saved) {
         report::warning(error.to_string(), "", error.hint);
     }
 }
 
 fn save(saved: &Checkpoint) -> Result<(), Error> {
-    // After a crash the log must not end before the start: another record would begin there.
-    walscan::flush_before(saved.start);
+    // After a crash the log must not end before the start: another record would begin there. And it may name a
+    // transaction that began later, and that peers hold. If a crash lost all records of that, another one would get
+    // its number in this server, and that one's commit would pass for its own.
+    walscan::flush_before(wal::inserted());
     checkpoint::write(saved)?;
     slot::advance(saved.start);
     Ok(())

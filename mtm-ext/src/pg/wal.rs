@@ -1,6 +1,7 @@
 //! Positions in the write-ahead log.
 
 use super::unguarded;
+use core::ops::Range;
 use mtm_core::Lsn;
 use pgrx::pg_sys;
 
@@ -24,8 +25,23 @@ pub fn flushed() -> Lsn {
 
 /// The number of the file that has this position.
 pub fn segment_of(lsn: Lsn) -> u64 {
+    lsn.0 / segment_size()
+}
+
+fn segment_size() -> u64 {
     // SAFETY: a variable of the server.
-    lsn.0 / u64::from(unsafe { pg_sys::wal_segment_size }.cast_unsigned())
+    u64::from(unsafe { pg_sys::wal_segment_size }.cast_unsigned())
+}
+
+/// Where the page begins that has this position, and where its header ends.
+pub fn page_header(lsn: Lsn) -> Range<Lsn> {
+    let page = lsn.0 - lsn.0 % u64::from(pg_sys::XLOG_BLCKSZ);
+    let size = if page.is_multiple_of(segment_size()) {
+        size_of::<pg_sys::XLogLongPageHeaderData>()
+    } else {
+        size_of::<pg_sys::XLogPageHeaderData>()
+    };
+    Lsn(page)..Lsn(page + size.next_multiple_of(8) as u64)
 }
 
 /// End of this process' last commit record, which need not be durable.

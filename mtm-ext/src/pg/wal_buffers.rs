@@ -150,14 +150,7 @@ impl WalBuffers {
 
 /// Where the record begins that follows this position: behind the header, if it is a page's.
 fn record_start(after: Lsn) -> Lsn {
-    let header = match after.0 % PAGE {
-        1.. => 0,
-        0 if wal::segment_of(after) == wal::segment_of(Lsn(after.0 - 1)) => {
-            size_of::<pg_sys::XLogPageHeaderData>()
-        }
-        0 => size_of::<pg_sys::XLogLongPageHeaderData>(),
-    };
-    Lsn(after.0 + header.next_multiple_of(8) as u64)
+    after.max(wal::page_header(after).end)
 }
 
 /// Whether peers may get what follows a record that a crash still takes back. Not so for values of sequences and OIDs,

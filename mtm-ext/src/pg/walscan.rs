@@ -67,21 +67,14 @@ const PATIENCE: u64 = 1024;
 
 /// Makes everything before `position`, an earlier [`super::wal::inserted`], durable.
 pub fn flush_before(position: Lsn) {
-    let in_page = position.0 % u64::from(pg_sys::XLOG_BLCKSZ);
     // A record that would begin right after a page's header: the log ends before that header, and
     // XLogFlush must not be asked for more than there is.
-    // SAFETY: a variable of the server.
-    let segment = u64::from(unsafe { pg_sys::wal_segment_size }.cast_unsigned());
-    let header =
-        if position.0 % segment == in_page { PAGE_HEADER_MAX - 1 } else { SHORT_PAGE_HEADER };
-    let end = if in_page <= header { position.0 - in_page } else { position.0 };
-    super::wal::flush(Lsn(end));
+    let header = super::wal::page_header(position);
+    super::wal::flush(if position <= header.end { header.start } else { position });
 }
 
 /// `SizeOfXLogLongPHD` and a byte: no record begins or ends before it except after the header.
 const PAGE_HEADER_MAX: u64 = 41;
-/// `SizeOfXLogShortPHD`: of all pages but a segment's first. A record may end right behind it.
-const SHORT_PAGE_HEADER: u64 = 24;
 
 /// Reads the log from `from`, where a record begins, to what is durable now.
 ///

@@ -275,6 +275,32 @@ impl Keepalive {
 }
 
 impl<'a> StreamMessage<'a> {
+    /// The same with another place in the sender's log, if it tells one.
+    #[must_use]
+    pub fn map_lsn(mut self, change: impl FnOnce(Lsn) -> Lsn) -> Self {
+        match &mut self {
+            Self::Piece { lsn, .. }
+            | Self::EarlyDone { lsn, .. }
+            | Self::Unavailable { lsn, .. }
+            | Self::Unshippable { lsn, .. }
+            | Self::CommitMark { lsn, .. }
+            | Self::Place { lsn }
+            | Self::Replay { lsn, .. }
+            | Self::ReplayPrepared { lsn, .. }
+            | Self::ParallelSafe { lsn, .. }
+            | Self::Announced { lsn, .. }
+            | Self::Syncpoint { lsn, .. } => *lsn = change(*lsn),
+            Self::Early { .. }
+            | Self::EarlyAbort { .. }
+            | Self::ReplayPiece { .. }
+            | Self::ReplayDiscard
+            | Self::Held { .. }
+            | Self::HeldElsewhere { .. }
+            | Self::HeldGone { .. } => {}
+        }
+        self
+    }
+
     /// Appends the message's bytes; a payload comes last and may be appended piecemeal after.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut w = Writer::new(out);
@@ -502,6 +528,15 @@ mod tests {
                 bytes.push(0);
                 prop_assert!(StreamMessage::decode(&bytes).is_err());
             }
+        }
+
+        #[test]
+        fn every_place_is_mapped(n in 1u64 << 32..1 << 40, which in 0..KINDS) {
+            let m = one(which, n, 0, &[], &[]);
+            let mut bytes = Vec::new();
+            m.map_lsn(|lsn| Lsn(!lsn.0)).encode(&mut bytes);
+            prop_assert!(!bytes.array_windows().any(|word| *word == (!n).to_be_bytes()));
+            prop_assert_eq!(m.map_lsn(|lsn| lsn), m);
         }
 
         #[test]

@@ -2,8 +2,8 @@
 
 use super::memory::{self, give_back};
 use super::shared::{
-    Context, PIECE_BYTES, Txn, encode_row, plugin, send, send_unavailable, take_ddl, take_marker,
-    user_prepared, write,
+    Context, PIECE_BYTES, Txn, encode, encode_row, plugin, send, send_unavailable, take_ddl,
+    take_marker, user_prepared, write,
 };
 use super::state::{Current, Kept, Plugin};
 use super::{group, locks, stream, unflushed};
@@ -155,7 +155,7 @@ pub(super) unsafe extern "C-unwind" fn message(
         } else if !transactional && prefix == USER_PREPARED_PREFIX.as_bytes() {
             // The commit record of a first operation.
             let gid = user_prepared(content).gid;
-            send(ctx, &StreamMessage::CommitMark { gid, lsn: unflushed::place(Lsn(lsn)) });
+            send(ctx, &StreamMessage::CommitMark { gid, lsn: Lsn(lsn) });
         } else if transactional && prefix == MARKER_PREFIX.as_bytes() {
             take_marker(ctx, txn, content);
         } else if !transactional && prefix == PREFIX.as_bytes() {
@@ -205,7 +205,7 @@ unsafe fn replay(
             // there is one generation, nothing commits without every member's durable PREPARE.
             // So a stream that begins again never brings a finished transaction twice.
             stream::drop_early(ctx, xid.into_inner());
-            send_unavailable(ctx, gid, unflushed::place(Lsn(lsn)));
+            send_unavailable(ctx, gid, Lsn(lsn));
         } else if !followers.is_empty() {
             group::replay(ctx, announced.xid, gid, Lsn(lsn), followers);
         } else if !group::send_kept(ctx, txn, announced.xid, gid, Lsn(lsn)) {
@@ -260,14 +260,13 @@ pub(super) unsafe fn replay_one(ctx: Context, txn: Txn, gid: Gid, lsn: Lsn, chil
 unsafe fn start_piece(ctx: Context, gid: Gid, lsn: Lsn, children: Vec<u32>) {
     // SAFETY: the caller's promise.
     let plugin = unsafe { plugin(ctx) };
-    let lsn = unflushed::place(lsn);
     plugin.current = Some(Current { gid, lsn, children, first: true, failed: false });
     plugin.buffer.clear();
     if plugin.group.is_replaying() {
         return;
     }
     let head = StreamMessage::Piece { gid, lsn, first: true, last: false, payload: &[] };
-    head.encode(&mut plugin.buffer);
+    encode(&head, &mut plugin.buffer);
 }
 
 /// Offset of the flags in the header that `start_piece` and `send_piece` write.

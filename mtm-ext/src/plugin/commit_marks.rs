@@ -10,7 +10,7 @@
 //! when its peer has confirmed all: then the place is told here. So it is where the stream waits
 //! for the log [by itself](unflushed).
 
-use super::shared::{Context, plugin, write};
+use super::shared::{Context, encode, plugin, write};
 use super::unflushed::{self, Read};
 use crate::pg::walwake;
 use core::ffi::{c_char, c_int};
@@ -45,7 +45,7 @@ pub(super) unsafe fn mark(ctx: Context, gid: Gid, lsn: Lsn) {
     // SAFETY: the caller's promise.
     unsafe {
         let marks = &mut plugin(ctx).marks;
-        StreamMessage::CommitMark { gid, lsn: unflushed::place(lsn) }.encode(&mut marks.bytes);
+        encode(&StreamMessage::CommitMark { gid, lsn }, &mut marks.bytes);
         if marks.read.is_none() || is_for_sql(ctx) || marks.bytes.len() >= MOST * MARK_BYTES {
             write(ctx, &[]);
         }
@@ -86,6 +86,7 @@ unsafe extern "C-unwind" fn read_page(
             let idle = || {
                 send_marks();
                 if walwake::known_position() < read_to {
+                    // The rest is told when it is flushed.
                     tell_place(ctx, unflushed::place(read_to));
                 }
             };
@@ -115,7 +116,7 @@ unsafe fn tell_place(ctx: Context, lsn: Lsn) {
         let marks = &mut plugin(ctx).marks;
         if core::mem::replace(&mut marks.told, lsn) != lsn {
             let mut bytes = Vec::new();
-            StreamMessage::Place { lsn }.encode(&mut bytes);
+            encode(&StreamMessage::Place { lsn }, &mut bytes);
             write_between(ctx, &bytes);
         }
     }

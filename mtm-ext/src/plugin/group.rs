@@ -5,9 +5,8 @@
 //! that went alone, which is announced again when the members have changed (specs/adr/0309).
 
 use super::announced::{is_in_progress, replay_one};
-use super::shared::{Context, PIECE_BYTES, Txn, plugin, send, write};
+use super::shared::{Context, PIECE_BYTES, Txn, encode, plugin, send, write};
 use super::state::{Groups, Kept, Member};
-use super::unflushed;
 use crate::pg::reorder_buffer as flags;
 use core::mem::take;
 use mtm_core::{Gid, LocalXid, Lsn};
@@ -27,8 +26,7 @@ fn whole(leader: LocalXid, xid: u32) -> u64 {
 ///
 /// # Safety
 /// Within the message callback; `leader` is the announcing transaction, which is in progress.
-pub(super) unsafe fn replay(ctx: Context, leader: LocalXid, gid: Gid, end: Lsn, followers: &[u32]) {
-    let lsn = unflushed::place(end);
+pub(super) unsafe fn replay(ctx: Context, leader: LocalXid, gid: Gid, lsn: Lsn, followers: &[u32]) {
     // SAFETY: the caller's promise.
     unsafe {
         let xids: Vec<u32> = [leader.short()].iter().chain(followers).copied().collect();
@@ -47,7 +45,7 @@ pub(super) unsafe fn replay(ctx: Context, leader: LocalXid, gid: Gid, end: Lsn, 
             plugin(ctx).buffer.clear();
             plugin(ctx).group.current = Some(Member::default());
             if let Some(txn) = find(*xid) {
-                replay_one(ctx, txn, gid, end, Vec::new());
+                replay_one(ctx, txn, gid, lsn, Vec::new());
             }
             let plugin = plugin(ctx);
             let current = plugin.group.current.take().unwrap_or_default();
@@ -83,8 +81,7 @@ pub(super) fn keep(groups: &mut Groups, xid: LocalXid, kept: Kept) {
 ///
 /// # Safety
 /// Within the message callback; `txn` is the announcing transaction, and `xid` its number.
-pub(super) unsafe fn send_kept(ctx: Context, txn: Txn, xid: LocalXid, gid: Gid, end: Lsn) -> bool {
-    let lsn = unflushed::place(end);
+pub(super) unsafe fn send_kept(ctx: Context, txn: Txn, xid: LocalXid, gid: Gid, lsn: Lsn) -> bool {
     // SAFETY: the caller's promise.
     unsafe {
         let kept = plugin(ctx).group.kept.get(&xid.short()).filter(|(its, _)| *its == xid);
@@ -117,7 +114,7 @@ unsafe fn send_rows(ctx: Context, gid: Gid, lsn: Lsn, parts: impl Iterator<Item 
         if last || payload.len() >= PIECE_BYTES {
             let mut bytes = Vec::with_capacity(payload.len() + 32);
             let piece = StreamMessage::Piece { gid, lsn, first, last, payload: &payload };
-            piece.encode(&mut bytes);
+            encode(&piece, &mut bytes);
             // SAFETY: the caller's promise.
             unsafe { write(ctx, &bytes) };
             (first, payload) = (false, Vec::new());

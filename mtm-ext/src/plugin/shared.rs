@@ -3,7 +3,7 @@
 
 use super::memory::KEPT_BYTES;
 use super::state::Plugin;
-use super::{commit_marks, parts};
+use super::{commit_marks, parts, unflushed};
 use crate::pg::reorder_buffer as flags;
 use crate::rows::{Encoded, Unshippable};
 use core::ffi::c_int;
@@ -114,13 +114,18 @@ pub(super) unsafe fn mark_commit(ctx: Context, txn: Txn) {
     }
 }
 
+/// Appends a message of the stream. It tells no place that a crash would write anew.
+pub(super) fn encode(message: &StreamMessage<'_>, out: &mut Vec<u8>) {
+    message.map_lsn(unflushed::place).encode(out);
+}
+
 /// Sends one message of the stream.
 ///
 /// # Safety
 /// Within a callback.
 pub(super) unsafe fn send(ctx: Context, message: &StreamMessage<'_>) {
     let mut bytes = Vec::new();
-    message.encode(&mut bytes);
+    encode(message, &mut bytes);
     // SAFETY: the caller's promise.
     unsafe { write(ctx, &bytes) }
 }

@@ -228,18 +228,41 @@ pub unsafe fn find(
     reorder: *mut pg_sys::ReorderBuffer,
     is_it: impl Fn(*mut pg_sys::ReorderBufferTXN) -> bool,
 ) -> Option<*mut pg_sys::ReorderBufferTXN> {
+    // SAFETY: the caller's promise.
+    unsafe { search(reorder, |link| link.next, is_it) }
+}
+
+/// Of those for which `is_it` holds, the one that has begun to write last.
+///
+/// # Safety
+/// As [`find`].
+pub unsafe fn find_last(
+    reorder: *mut pg_sys::ReorderBuffer,
+    is_it: impl Fn(*mut pg_sys::ReorderBufferTXN) -> bool,
+) -> Option<*mut pg_sys::ReorderBufferTXN> {
+    // SAFETY: the caller's promise.
+    unsafe { search(reorder, |link| link.prev, is_it) }
+}
+
+/// # Safety
+/// As [`find`]; `step` gives a neighbour.
+unsafe fn search(
+    reorder: *mut pg_sys::ReorderBuffer,
+    step: impl Fn(pg_sys::dlist_node) -> *mut pg_sys::dlist_node,
+    is_it: impl Fn(*mut pg_sys::ReorderBufferTXN) -> bool,
+) -> Option<*mut pg_sys::ReorderBufferTXN> {
     // SAFETY: `toplevel_by_lsn` is a circular list whose links are the `node` fields of
     // transactions.
     unsafe {
         let head = &raw mut (*reorder).toplevel_by_lsn.head;
-        let mut node = (*head).next;
+        let mut node = step(*head);
         while !node.is_null() && node != head {
             let offset = core::mem::offset_of!(pg_sys::ReorderBufferTXN, node);
             let txn = node.byte_sub(offset).cast();
             if is_it(txn) {
                 return Some(txn);
             }
-            node = (*node).next;
+            node = step(*node);
         }
     }
     None

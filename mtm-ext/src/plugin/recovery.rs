@@ -330,14 +330,13 @@ unsafe fn parallel_safe(ctx: Context, lsn: Lsn, content: &[u8]) {
             return;
         }
         for (gid, accepted_abort) in safe.held {
-            let local = safe.users.iter().find(|(user, _)| *user == gid).map(|(_, local)| *local);
-            let local = local.or_else(|| gather_kept(ctx, &gid, lsn));
-            let is_it = |txn: Txn| match local {
-                Some(local) => (*txn).xid.into_inner() == local,
-                None => flags::name(txn).or_else(|| flags::marker(txn)) == Some(gid),
+            let txn = match safe.users.iter().find(|(user, _)| *user == gid) {
+                Some((_, local)) => {
+                    flags::find((*ctx).reorder, |txn| (*txn).xid.into_inner() == *local)
+                }
+                None => gather_held(ctx, gid, lsn),
             };
-            let has_it = |txn| is_it(txn) && !flags::was_sent(txn);
-            match flags::find((*ctx).reorder, has_it) {
+            match txn.filter(|txn| !flags::was_sent(*txn)) {
                 Some(txn) => replay_prepared(ctx, txn, Prepared::Held(gid, accepted_abort), lsn),
                 None => send(ctx, &StreamMessage::HeldElsewhere { gid, accepted_abort }),
             }
@@ -346,20 +345,26 @@ unsafe fn parallel_safe(ctx: Context, lsn: Lsn, content: &[u8]) {
     }
 }
 
-/// The number of a held transaction, if a crash has left it prepared. Its parts belong to it from here on.
+/// The transaction that is held under this name. If a crash has left it prepared, its parts belong to it from here on.
+///
+/// Several may have the name: what a crash has cut off has no end in the log, perhaps only some of its rows, and stays
+/// in the reorder buffer for a while. It was applied again afterwards, so the youngest one counts.
 ///
 /// # Safety
 /// Within the callback of a non-transactional message, whose end is `lsn`.
-unsafe fn gather_kept(ctx: Context, gid: &Gid, lsn: Lsn) -> Option<u32> {
+unsafe fn gather_held(ctx: Context, gid: Gid, lsn: Lsn) -> Option<Txn> {
     // SAFETY: the caller's promise. Core does the same at a commit record, and passes over parts that it does not have.
     unsafe {
-        let (xid, parts) = plugin(ctx).recovery.kept.get(gid)?.clone();
-        // It may have been rolled back, and have come again from a donor.
-        let txn = flags::find((*ctx).reorder, |txn| (*txn).xid.into_inner() == xid)?;
-        for part in parts {
+        let kept = plugin(ctx).recovery.kept.get(&gid).cloned();
+        let parts_of = |txn: Txn| {
+            kept.as_ref().filter(|(xid, _)| (*txn).xid.into_inner() == *xid).map(|(_, parts)| parts)
+        };
+        let is_named = |txn| flags::name(txn).or_else(|| flags::marker(txn)) == Some(gid);
+        let txn = flags::find_last((*ctx).reorder, |txn| parts_of(txn).is_some() || is_named(txn))?;
+        for part in parts_of(txn).into_iter().flatten().copied() {
             pg_sys::ReorderBufferCommitChild((*ctx).reorder, (*txn).xid, part.into(), lsn.0, lsn.0);
         }
-        Some(xid)
+        Some(txn)
     }
 }
 

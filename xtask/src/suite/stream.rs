@@ -9,6 +9,7 @@ use crate::server::DATABASE;
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use mtm_core::{GenNum, Gid, Xid};
+use mtm_logrep::announcement::MARKER_PREFIX;
 use mtm_logrep::journal::{Forgotten, ParallelSafe, gid_bytes};
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ checks!("stream":
     replays_of_what_users_prepare,
     large_replays,
     held_at_parallel_safe,
+    held_after_a_crash_in_its_middle,
     held_and_rolled_back_since,
     users_rolled_back_since,
     local_transactions_are_left_out,
@@ -377,6 +379,32 @@ fn held_at_parallel_safe(a: &Arena) -> Result<()> {
         ensure!(all[2].rows()?.starts_with(expected), "{}", all[2].rows()?);
         Ok(())
     })
+}
+
+/// A crash leaves a part of a transaction in the log, with its name and without an end. So does a session that goes on.
+fn held_after_a_crash_in_its_middle(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE st_again(id int PRIMARY KEY)")?;
+    a.run(1, "CREATE TABLE IF NOT EXISTS st_block(id serial PRIMARY KEY)")?;
+    let slot = Slot::new(a, 1, "again")?;
+    let next = "SELECT format('MTM-2-%s-%s', next_number, gen_num)
+                  FROM mtm.transaction_table(), mtm.status()";
+    let gid: Gid = a.ask(2, next)?.parse()?;
+    let part = a.cluster.node(1)?.connect_as(DATABASE, "mtm_admin")?;
+    let marker = as_a_node(true, MARKER_PREFIX, &hex(&gid_bytes(&gid)));
+    part.run(&format!("BEGIN; {marker}; INSERT INTO st_again VALUES (0)"))?;
+    while_held(a, "INSERT INTO st_again VALUES (1), (2)", |held, end| {
+        ensure!(held == gid, "{held} is held instead of {gid}");
+        log_parallel_safe(a, 10, vec![(held, false)])?;
+        log_parallel_safe(a, 11, vec![(held, false)])?;
+        end(true)?;
+        let all = events(&slot, "mode recovery", Said::ReplayPrepared, 1)?;
+        let sent = of(&all, Said::Held(false));
+        let rows: Vec<String> = sent.iter().map(|one| one.rows()).collect::<Result<_>>()?;
+        ensure!(rows.len() == 1 && rows[0].starts_with("+st_again(1)+st_again(2)"), "{rows:?}");
+        Ok(())
+    })?;
+    part.run("ROLLBACK")?;
+    a.expect("SELECT count(*) FROM st_again", "2")
 }
 
 /// Since version 18 the server throws away what it has read of a transaction, as soon as it is too much to

@@ -169,6 +169,15 @@ fn who_restarts_alone_needs_no_referee_to_forget() {
     assert!(verdict.coverage.committed >= 60, "{:?}", verdict.coverage);
 }
 
+/// All restart, and the generation changes before they have heard each other's progress. The numbers that they have
+/// skipped fill their shares of an empty table.
+#[test]
+fn skipped_numbers_are_forgotten() {
+    for seed in [71_012_264, 71_034_344, 71_042_632] {
+        assert_eq!(run(&Plan::new(seed, Shape::Nodes(5)), false).violation, None, "seed {seed}");
+    }
+}
+
 /// Either of two data nodes goes on with the referee when the other one is gone, not only the
 /// lower one.
 #[test]

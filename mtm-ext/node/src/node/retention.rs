@@ -260,7 +260,7 @@ impl Node<'_> {
             return;
         }
         let below = self.finished_below();
-        let busy = !self.table.is_empty();
+        let busy = !self.table.is_empty() || self.remembers_skipped(&below);
         let retention = &mut self.core.retention;
         // Of whom nobody has anything there is no news.
         let news = below.map(|xid| if xid == NO_MORE { Xid(0) } else { xid });

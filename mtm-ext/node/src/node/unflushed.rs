@@ -7,7 +7,7 @@
 //! 2. it does not call that number finished while the transaction can still be prepared: after a restart it says
 //!    nothing new of its own transactions until it is in a later generation, for which it campaigns at once.
 
-use super::{Bug, Node};
+use super::{Below, Bug, Node};
 use crate::entry::Role;
 use mtm_core::{Gid, Xid};
 
@@ -38,6 +38,14 @@ impl Node<'_> {
         }
         self.core.restarted_in = Some(self.core.membership.record().last_online_in);
         Xid(next.0.saturating_add(if self.planted(Bug::NothingSkipped) { 0 } else { WINDOW }))
+    }
+
+    /// Whether numbers of a member are `finished` here and not forgotten yet. Skipped ones have no entry that would make
+    /// this node ask for progress, and still take of their origin's share of the table.
+    pub(super) fn remembers_skipped(&self, finished: &Below) -> bool {
+        let members = self.core.membership.current().generation.members;
+        let remembers = |origin: usize| finished[origin] > self.forgotten()[origin];
+        self.core.sends_unflushed && members.iter().any(|member| remembers(member.index()))
     }
 
     /// Below what this node knows what has become of all its own transactions.

@@ -248,7 +248,12 @@ impl World {
     }
 
     pub(super) fn final_checks(&mut self) {
-        if let Err(what) = self.converged().and_then(|()| self.forgotten()) {
+        // A minority returns as soon as the others have committed.
+        let outcome = self.converged().and_then(|()| match self.absent.is_empty() {
+            true => self.forgotten(),
+            false => Err(format!("not all commit without {:?}", self.absent)),
+        });
+        if let Err(what) = outcome {
             let invariant = if self.absent.is_empty() { "FinallyWorks" } else { "MajorityWorks" };
             self.oracle.violated(invariant, what);
             return;

@@ -311,9 +311,9 @@ impl Restart {
         self.passes
     }
 
-    /// What was open when the log ended, as far as it was read: before [`Self::finish`] each must be
-    /// prepared with the rows that the log has, unless it is prepared already, and the log must
-    /// say that it is closed.
+    /// What was open when the log ended, as far as it was read: [`Self::finish`] takes it for
+    /// prepared. A node that goes on must prepare each with the rows that the log has, unless it is
+    /// prepared already, and the log must say that it is closed.
     pub const fn open(&self) -> &BTreeSet<Gid> {
         &self.open
     }
@@ -335,7 +335,8 @@ impl Restart {
         prepared: &Prepared,
         mut is_committed: impl FnMut(LocalXid) -> bool,
     ) -> Findings {
-        let mut undecided = prepared.gids.clone();
+        // A checkpoint calls committed what is decided. A copy does not apply again what was still open then.
+        let mut undecided = &prepared.gids | &self.open;
         let is_there = |user: &User| prepared.local.contains(&user.local);
         for (first, user) in self.users.iter().filter(|(_, user)| is_there(user)) {
             if user.decided {

@@ -82,6 +82,16 @@ fn what_is_kept_open_is_open_until_it_ends() {
     assert_eq!(open(&[opened, Word::Closed(one), again]), [one]);
 }
 
+/// A copy of the data directory would be born without its rows, and never get them.
+#[test]
+fn what_is_still_open_is_not_committed_whatever_the_checkpoint_says() {
+    let theirs = gid(2, 5);
+    let decided = [(theirs, Found::Committed)];
+    let words = [Word::Opened { xid: 50, gid: theirs }, Word::Committed { xid: 50, gid: None }];
+    assert_eq!(found(&decided, &words[..1], &[], &[]), [(theirs, Found::Prepared)]);
+    assert_eq!(found(&decided, &words, &[], &[]), decided);
+}
+
 #[test]
 fn the_commit_log_speaks_of_own_transactions_only() {
     // Another node's number may be a committed one here.

@@ -3,8 +3,6 @@
 use super::compat::txn_flags;
 use core::ffi::CStr;
 use mtm_core::Gid;
-use mtm_logrep::announcement::MARKER_PREFIX;
-use mtm_logrep::journal::gid_from_bytes;
 use pgrx::pg_sys;
 use std::ffi::CString;
 use std::sync::OnceLock;
@@ -187,39 +185,6 @@ pub unsafe fn change(link: *mut pg_sys::dlist_node) -> *mut pg_sys::ReorderBuffe
     unsafe { link.byte_sub(offset).cast() }
 }
 
-/// How many changes of a transaction may come before its marker.
-const BEFORE_MARKER: usize = 8;
-
-/// The name in the marker of a transaction in progress, whose changes are in memory.
-///
-/// # Safety
-/// As [`was_aborted_concurrently`].
-pub unsafe fn marker(txn: *mut pg_sys::ReorderBufferTXN) -> Option<Gid> {
-    let kind = pg_sys::ReorderBufferChangeType::REORDER_BUFFER_CHANGE_MESSAGE;
-    // SAFETY: the caller's promise; `changes` is a circular list whose links are the `node` fields of
-    // changes, and a change of this kind has a C string and so many bytes.
-    unsafe {
-        let head = &raw mut (*txn).changes.head;
-        let mut node = (*head).next;
-        for _ in 0..BEFORE_MARKER {
-            if node.is_null() || node == head {
-                return None;
-            }
-            let change = change(node);
-            if (*change).action == kind {
-                let message = (*change).data.msg;
-                let content =
-                    core::slice::from_raw_parts(message.message.cast::<u8>(), message.message_size);
-                if CStr::from_ptr(message.prefix).to_bytes() == MARKER_PREFIX.as_bytes() {
-                    return gid_from_bytes(content).ok();
-                }
-            }
-            node = (*node).next;
-        }
-    }
-    None
-}
-
 /// The first transaction in progress for which `is_it` holds.
 ///
 /// # Safety
@@ -228,41 +193,18 @@ pub unsafe fn find(
     reorder: *mut pg_sys::ReorderBuffer,
     is_it: impl Fn(*mut pg_sys::ReorderBufferTXN) -> bool,
 ) -> Option<*mut pg_sys::ReorderBufferTXN> {
-    // SAFETY: the caller's promise.
-    unsafe { search(reorder, |link| link.next, is_it) }
-}
-
-/// Of those for which `is_it` holds, the one that has begun to write last.
-///
-/// # Safety
-/// As [`find`].
-pub unsafe fn find_last(
-    reorder: *mut pg_sys::ReorderBuffer,
-    is_it: impl Fn(*mut pg_sys::ReorderBufferTXN) -> bool,
-) -> Option<*mut pg_sys::ReorderBufferTXN> {
-    // SAFETY: the caller's promise.
-    unsafe { search(reorder, |link| link.prev, is_it) }
-}
-
-/// # Safety
-/// As [`find`]; `step` gives a neighbour.
-unsafe fn search(
-    reorder: *mut pg_sys::ReorderBuffer,
-    step: impl Fn(pg_sys::dlist_node) -> *mut pg_sys::dlist_node,
-    is_it: impl Fn(*mut pg_sys::ReorderBufferTXN) -> bool,
-) -> Option<*mut pg_sys::ReorderBufferTXN> {
     // SAFETY: `toplevel_by_lsn` is a circular list whose links are the `node` fields of
     // transactions.
     unsafe {
         let head = &raw mut (*reorder).toplevel_by_lsn.head;
-        let mut node = step(*head);
+        let mut node = (*head).next;
         while !node.is_null() && node != head {
             let offset = core::mem::offset_of!(pg_sys::ReorderBufferTXN, node);
             let txn = node.byte_sub(offset).cast();
             if is_it(txn) {
                 return Some(txn);
             }
-            node = step(*node);
+            node = (*node).next;
         }
     }
     None

@@ -22,12 +22,12 @@ use crate::transaction::commit_record;
 use core::ffi::{CStr, c_char, c_int};
 use mtm_core::{Gid, Lsn};
 use mtm_logrep::announcement::{
-    Announcement, DDL_PREFIX, KEPT_PREFIX, LOCK_PREFIX, MARKER_PREFIX, PARALLEL_SAFE_PREFIX,
-    PREFIX, SYNCPOINT_PREFIX, USER_PREFIX, USER_PREPARED_PREFIX,
+    Announcement, DDL_PREFIX, KEPT_PREFIX, LOCK_PREFIX, MARKER_PREFIX, OPEN_PREFIX,
+    PARALLEL_SAFE_PREFIX, PREFIX, SYNCPOINT_PREFIX, USER_PREFIX, USER_PREPARED_PREFIX,
 };
 use mtm_logrep::ddl::{Message, Rows};
 use mtm_logrep::early::Early;
-use mtm_logrep::journal::{self, Forgotten, ParallelSafe, UserPrepared, UserWork};
+use mtm_logrep::journal::{self, Forgotten, Open, ParallelSafe, UserPrepared, UserWork};
 use mtm_logrep::kept::Kept;
 use mtm_logrep::row::RowWriter;
 use mtm_logrep::stream::StreamMessage;
@@ -36,7 +36,7 @@ use pgrx::{PgSqlErrorCode, ereport, pg_sys};
 
 /// Length of the head of [`StreamMessage::ReplayPiece`].
 const HEAD_BYTES: usize = 1;
-/// Between two looks at which kept transactions have ended.
+/// Between two looks at which promised transactions have ended.
 const LOOK_AFTER: usize = 1024;
 
 /// Makes this stream one for a recovering peer.
@@ -62,24 +62,52 @@ pub(super) unsafe fn take_over(ctx: Context) {
 }
 
 /// Nothing is left out. Core asks this of every message, also before the place where the stream begins, from
-/// which on it hands them over: so here are found all that a crash may have left prepared. No PREPARE record names them.
+/// which on it hands them over: so here are found all that are kept open, or that a crash may have left prepared. No
+/// PREPARE record names them.
 #[pgrx::pg_guard]
 unsafe extern "C-unwind" fn filter_by_origin(ctx: Context, origin: pg_sys::RepOriginId) -> bool {
     // SAFETY: within a callback, which core calls for the record that it has just read.
     unsafe {
-        if commit_record::is_marked(origin)
-            && let Some((_, KEPT_PREFIX, content)) = walscan::message_at((*ctx).reader)
-            && let Ok(Kept { gid, xid, children, .. }) = Kept::decode(content)
-        {
-            let kept = &mut plugin(ctx).recovery.kept;
-            if kept.len() % LOOK_AFTER == LOOK_AFTER - 1 {
-                let find = |xid| flags::find((*ctx).reorder, |txn| (*txn).xid.into_inner() == xid);
-                kept.retain(|_, (xid, _)| find(*xid).is_some());
+        match walscan::message_at((*ctx).reader) {
+            Some((_, KEPT_PREFIX, content)) if commit_record::is_marked(origin) => {
+                if let Ok(Kept { gid, xid, children, .. }) = Kept::decode(content) {
+                    note_promise(ctx, gid, xid.short(), children);
+                }
             }
-            kept.insert(gid, (xid.short(), children));
+            Some((_, OPEN_PREFIX, content)) => {
+                if let Ok(Open { gid, xid, .. }) = Open::decode(content) {
+                    note_promise(ctx, gid, xid, Vec::new());
+                }
+            }
+            _ => {}
         }
     }
     false
+}
+
+/// This local transaction is the one that may be held under that name. A marker does not say so: what a crash has
+/// cut off has one too, but only some of its rows, and no end in the log.
+///
+/// # Safety
+/// Within a callback.
+unsafe fn note_promise(ctx: Context, gid: Gid, xid: u32, parts: Vec<u32>) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let promised = &mut plugin(ctx).recovery.promised;
+        if promised.len() % LOOK_AFTER == LOOK_AFTER - 1 {
+            promised.retain(|_, (xid, _)| in_progress(ctx, *xid).is_some());
+        }
+        promised.insert(gid, (xid, parts));
+    }
+}
+
+/// The transaction with this number, unless the log has told of its end.
+///
+/// # Safety
+/// Within a callback.
+unsafe fn in_progress(ctx: Context, xid: u32) -> Option<Txn> {
+    // SAFETY: the caller's promise.
+    unsafe { flags::find((*ctx).reorder, |txn| (*txn).xid.into_inner() == xid) }
 }
 
 /// Every transaction is replayed at its commit; a prepared one is named, so that it is found at
@@ -99,8 +127,9 @@ unsafe extern "C-unwind" fn filter_prepare(
             plugin(ctx).recovery.ends_users = Some(xid.into_inner());
             return true;
         };
-        if let Some(txn) = flags::find((*ctx).reorder, |txn| (*txn).xid == xid) {
+        if let Some(txn) = in_progress(ctx, xid.into_inner()) {
             flags::set_name((*ctx).reorder, txn, &gid);
+            note_promise(ctx, gid, xid.into_inner(), Vec::new());
         }
     }
     true
@@ -331,13 +360,14 @@ unsafe fn parallel_safe(ctx: Context, lsn: Lsn, content: &[u8]) {
         }
         for (gid, accepted_abort) in safe.held {
             let txn = match safe.users.iter().find(|(user, _)| *user == gid) {
-                Some((_, local)) => {
-                    flags::find((*ctx).reorder, |txn| (*txn).xid.into_inner() == *local)
-                }
+                Some((_, local)) => in_progress(ctx, *local),
                 None => gather_held(ctx, gid, lsn),
             };
             match txn.filter(|txn| !flags::was_sent(*txn)) {
                 Some(txn) => replay_prepared(ctx, txn, Prepared::Held(gid, accepted_abort), lsn),
+                None if plugin(ctx).recovery.gone.contains(&gid) => {
+                    send(ctx, &StreamMessage::HeldGone { gid, accepted_abort });
+                }
                 None => send(ctx, &StreamMessage::HeldElsewhere { gid, accepted_abort }),
             }
         }
@@ -347,21 +377,14 @@ unsafe fn parallel_safe(ctx: Context, lsn: Lsn, content: &[u8]) {
 
 /// The transaction that is held under this name. If a crash has left it prepared, its parts belong to it from here on.
 ///
-/// Several may have the name: what a crash has cut off has no end in the log, perhaps only some of its rows, and stays
-/// in the reorder buffer for a while. It was applied again afterwards, so the youngest one counts.
-///
 /// # Safety
 /// Within the callback of a non-transactional message, whose end is `lsn`.
 unsafe fn gather_held(ctx: Context, gid: Gid, lsn: Lsn) -> Option<Txn> {
     // SAFETY: the caller's promise. Core does the same at a commit record, and passes over parts that it does not have.
     unsafe {
-        let kept = plugin(ctx).recovery.kept.get(&gid).cloned();
-        let parts_of = |txn: Txn| {
-            kept.as_ref().filter(|(xid, _)| (*txn).xid.into_inner() == *xid).map(|(_, parts)| parts)
-        };
-        let is_named = |txn| flags::name(txn).or_else(|| flags::marker(txn)) == Some(gid);
-        let txn = flags::find_last((*ctx).reorder, |txn| parts_of(txn).is_some() || is_named(txn))?;
-        for part in parts_of(txn).into_iter().flatten().copied() {
+        let (xid, parts) = plugin(ctx).recovery.promised.get(&gid)?.clone();
+        let txn = in_progress(ctx, xid)?;
+        for part in parts {
             pg_sys::ReorderBufferCommitChild((*ctx).reorder, (*txn).xid, part.into(), lsn.0, lsn.0);
         }
         Some(txn)
@@ -376,9 +399,9 @@ unsafe fn users_prepared(ctx: Context, lsn: Lsn, prepared: UserPrepared) {
     let UserPrepared { gid, local, .. } = prepared;
     // SAFETY: the caller's promise.
     unsafe {
-        let has_it = |txn: Txn| (*txn).xid.into_inner() == local && !flags::was_sent(txn);
-        match flags::find((*ctx).reorder, has_it) {
+        match in_progress(ctx, local).filter(|txn| !flags::was_sent(*txn)) {
             Some(txn) => replay_prepared(ctx, txn, Prepared::Users(prepared, lsn), lsn),
+            None if plugin(ctx).recovery.gone.remove(&gid) => send_name_only(ctx, prepared, lsn),
             None => send(ctx, &StreamMessage::ReplayPrepared { gid, lsn }),
         }
     }
@@ -407,13 +430,16 @@ unsafe fn replay_prepared(ctx: Context, txn: Txn, prepared: Prepared, lsn: Lsn) 
         let text = prepared.gid().to_string();
         let text = std::ffi::CString::new(text).expect("a gid has no zero byte");
         plugin(ctx).recovery.prepared = Some(prepared);
+        plugin(ctx).recovery.sent = false;
         pg_sys::ReorderBufferPrepare(reorder, xid, text.as_ptr().cast_mut());
         pg_sys::CurrentMemoryContext = context;
         flags::clear_prepared(txn);
         flags::note_sent(txn);
         if plugin(ctx).recovery.prepared.is_some() {
             // Core has called nobody: nothing was changed, or so much that core has looked whether the
-            // transaction was rolled back since, and has thrown all of it away.
+            // transaction was rolled back since, and has thrown all of it away. Or it has found that
+            // out halfway, in a subtransaction.
+            discard(ctx);
             start(ctx);
             end_prepared(ctx, txn);
         }
@@ -463,20 +489,32 @@ unsafe fn end_prepared(ctx: Context, txn: Txn) {
             None => discard(ctx),
             Some(Prepared::Held(gid, accepted_abort)) => {
                 discard(ctx);
+                plugin(ctx).recovery.gone.insert(gid);
                 send(ctx, &StreamMessage::HeldGone { gid, accepted_abort });
             }
-            // Its user has rolled it back since: nobody will ever see its rows, but the name is in
-            // use until the operation that ended it comes.
-            Some(Prepared::Users(UserPrepared { gid, operation, .. }, lsn)) => {
+            Some(Prepared::Users(prepared, lsn)) => {
                 discard(ctx);
-                start(ctx);
-                let mut work = Vec::new();
-                UserWork { gid, decided: true, owner: String::new(), operation }.encode(&mut work);
-                RowWriter::new(&mut plugin(ctx).buffer).user(&work);
-                send_pieces(ctx, HEAD_BYTES + 1);
-                send(ctx, &StreamMessage::Replay { gid, lsn });
+                send_name_only(ctx, prepared, lsn);
             }
         }
+    }
+}
+
+/// Its user has rolled it back since: nobody will ever see its rows, but the name is in use until the operation that
+/// ended it comes.
+///
+/// # Safety
+/// Within a callback.
+unsafe fn send_name_only(ctx: Context, prepared: UserPrepared, lsn: Lsn) {
+    let UserPrepared { gid, operation, .. } = prepared;
+    let mut work = Vec::new();
+    UserWork { gid, decided: true, owner: String::new(), operation }.encode(&mut work);
+    // SAFETY: the caller's promise.
+    unsafe {
+        start(ctx);
+        RowWriter::new(&mut plugin(ctx).buffer).user(&work);
+        send_pieces(ctx, HEAD_BYTES + 1);
+        send(ctx, &StreamMessage::Replay { gid, lsn });
     }
 }
 

@@ -131,9 +131,11 @@ pub(super) struct Recovery {
     pub(super) sends_locks: bool,
     /// A user's transaction that a record just read ends: its number.
     pub(super) ends_users: Option<u32>,
-    /// Own transactions that a crash may have left prepared, with their numbers and those of their parts; some
-    /// have ended.
-    pub(super) kept: BTreeMap<Gid, (u32, Vec<u32>)>,
+    /// What this node has voted for, with the number of the local transaction and those of parts that only a commit
+    /// record would name. Some have ended.
+    pub(super) promised: BTreeMap<Gid, (u32, Vec<u32>)>,
+    /// Held transactions whose changes could not be read, since they were rolled back.
+    pub(super) gone: BTreeSet<Gid>,
 }
 
 impl Recovery {
@@ -145,7 +147,8 @@ impl Recovery {
             prepared: None,
             sends_locks: false,
             ends_users: None,
-            kept: BTreeMap::new(),
+            promised: BTreeMap::new(),
+            gone: BTreeSet::new(),
         }
     }
 }

@@ -9,8 +9,8 @@ use crate::server::DATABASE;
 use crate::wait::until;
 use anyhow::{Result, ensure};
 use mtm_core::{GenNum, Gid, Xid};
-use mtm_logrep::announcement::MARKER_PREFIX;
-use mtm_logrep::journal::{Forgotten, ParallelSafe, gid_bytes};
+use mtm_logrep::announcement::{CLOSED_PREFIX, MARKER_PREFIX, OPEN_PREFIX};
+use mtm_logrep::journal::{Forgotten, Open, ParallelSafe, gid_bytes};
 use std::time::Duration;
 
 checks!("stream":
@@ -24,8 +24,10 @@ checks!("stream":
     large_replays,
     held_at_parallel_safe,
     held_after_a_crash_in_its_middle,
+    held_open_and_spilled,
     held_and_rolled_back_since,
     users_rolled_back_since,
+    users_held_and_rolled_back_since,
     local_transactions_are_left_out,
     rows_that_cannot_be_replayed,
     announcements_are_named,
@@ -35,6 +37,9 @@ checks!("stream":
 );
 
 const LIMIT: Duration = Duration::from_secs(20);
+/// What a node will call its next transaction.
+const NEXT_NAME: &str = "SELECT format('MTM-%s-%s-%s', my_node_id, next_number, gen_num)
+                           FROM mtm.transaction_table(), mtm.status()";
 
 /// Runs a transaction of one statement; its number. Nobody else commits on that node meanwhile.
 fn write(a: &Arena, id: usize, sql: &str) -> Result<u64> {
@@ -386,9 +391,7 @@ fn held_after_a_crash_in_its_middle(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE st_again(id int PRIMARY KEY)")?;
     a.run(1, "CREATE TABLE IF NOT EXISTS st_block(id serial PRIMARY KEY)")?;
     let slot = Slot::new(a, 1, "again")?;
-    let next = "SELECT format('MTM-2-%s-%s', next_number, gen_num)
-                  FROM mtm.transaction_table(), mtm.status()";
-    let gid: Gid = a.ask(2, next)?.parse()?;
+    let gid: Gid = a.ask(2, NEXT_NAME)?.parse()?;
     let part = a.cluster.node(1)?.connect_as(DATABASE, "mtm_admin")?;
     let marker = as_a_node(true, MARKER_PREFIX, &hex(&gid_bytes(&gid)));
     part.run(&format!("BEGIN; {marker}; INSERT INTO st_again VALUES (0)"))?;
@@ -397,7 +400,11 @@ fn held_after_a_crash_in_its_middle(a: &Arena) -> Result<()> {
         log_parallel_safe(a, 10, vec![(held, false)])?;
         log_parallel_safe(a, 11, vec![(held, false)])?;
         end(true)?;
-        let all = events(&slot, "mode recovery", Said::ReplayPrepared, 1)?;
+        shown(a, 1, "SELECT count(*) FROM st_again", "2")?;
+        // It is held until its commit is known to be durable.
+        log_parallel_safe(a, 12, vec![(held, false)])?;
+        let all = events(&slot, "mode recovery", Said::ParallelSafe(GenNum(12)), 1)?;
+        ensure!(who(&all, Said::ReplayPrepared).len() == 1, "{all:?}");
         let sent = of(&all, Said::Held(false));
         let rows: Vec<String> = sent.iter().map(|one| one.rows()).collect::<Result<_>>()?;
         ensure!(rows.len() == 1 && rows[0].starts_with("+st_again(1)+st_again(2)"), "{rows:?}");
@@ -405,6 +412,25 @@ fn held_after_a_crash_in_its_middle(a: &Arena) -> Result<()> {
     })?;
     part.run("ROLLBACK")?;
     a.expect("SELECT count(*) FROM st_again", "2")
+}
+
+/// No PREPARE record names a transaction that is kept open, and its marker is not in the reader's memory any more.
+fn held_open_and_spilled(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE st_spilled(id int PRIMARY KEY)")?;
+    let slot = Slot::new(a, 1, "spilled")?;
+    let gid: Gid = "MTM-2-1-1".parse()?;
+    let open = a.cluster.node(1)?.connect_as(DATABASE, "mtm_admin")?;
+    let marker = as_a_node(true, MARKER_PREFIX, &hex(&gid_bytes(&gid)));
+    open.run(&format!("BEGIN; {marker}; INSERT INTO st_spilled SELECT generate_series(1, 2000)"))?;
+    let mut promise = Vec::new();
+    Open::encode(&gid, open.one("SELECT pg_current_xact_id()::xid")?.parse()?, &[], &mut promise);
+    log(a, OPEN_PREFIX, &promise)?;
+    log_parallel_safe(a, 13, vec![(gid, false)])?;
+    log(a, CLOSED_PREFIX, &gid_bytes(&gid))?;
+    let all = events(&slot, "mode recovery", Said::ParallelSafe(GenNum(13)), 1)?;
+    ensure!(all[0].said == Said::Held(false), "{all:?}");
+    ensure!(all[0].counts()?.get(&'+') == Some(&2000), "{all:?}");
+    Ok(open.run("ROLLBACK").map(drop)?)
 }
 
 /// Since version 18 the server throws away what it has read of a transaction, as soon as it is too much to
@@ -461,6 +487,41 @@ fn users_rolled_back_since(a: &Arena) -> Result<()> {
         ensure!(replays[1].counts()?.is_empty(), "{all:?}");
     }
     a.expect("SELECT count(*) FROM st_held", "4")
+}
+
+/// The same of one that was in doubt before. Nothing later may refer to rows that have not come.
+fn users_held_and_rolled_back_since(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE IF NOT EXISTS st_block(id serial PRIMARY KEY)")?;
+    let slot = Slot::new(a, 1, "users_held")?;
+    let next = a.ask(2, NEXT_NAME)?.parse()?;
+    let lock = a.cluster.node(3)?.connect_as(DATABASE, "mtm_admin")?;
+    lock.run("BEGIN; LOCK TABLE st_block IN SHARE MODE")?;
+    let work = "BEGIN; CREATE TABLE st_gone(id int PRIMARY KEY); INSERT INTO st_gone VALUES (1);
+                INSERT INTO st_block VALUES (default); PREPARE TRANSACTION 'user-st8'";
+    let (prepared, logged) = Arena::both(
+        || a.run(2, work),
+        move || {
+            let local = until("node 1 holds it", LIMIT, || {
+                Ok(a.ask(1, "SELECT transaction FROM pg_prepared_xacts")?.parse().ok())
+            })?;
+            for num in [GenNum(14), GenNum(15)] {
+                let mut content = Vec::new();
+                ParallelSafe { num, held: vec![(next, false)], users: vec![(next, local)] }
+                    .encode(&mut content);
+                log(a, "mtm-parallel-safe", &content)?;
+            }
+            anyhow::Ok(lock.run("ROLLBACK")?)
+        },
+    );
+    logged.and(prepared)?;
+    a.run(2, "ROLLBACK PREPARED 'user-st8'")?;
+    shown(a, 1, "SELECT count(*) FROM pg_prepared_xacts", "0")?;
+    let all = events(&slot, "mode recovery", Said::ParallelSafe(GenNum(15)), 1)?;
+    let its: Vec<&Event> = all.iter().filter(|event| event.gid == Some(next)).collect();
+    let said: Vec<Said> = its.iter().map(|event| event.said).collect();
+    ensure!(said == [Said::HeldGone(false), Said::HeldGone(false), Said::Replay], "{said:?}");
+    ensure!(its[2].names()? == 1 && its[2].counts()?.is_empty(), "{all:?}");
+    Ok(())
 }
 
 /// What a session of the administrator does on one node, to rows that others have too.

@@ -70,7 +70,9 @@ fn take_plain(payload: &[u8], is_decided: bool) -> bool {
     };
     rows::leave_row();
     retryable(|| {
-        if is_meant(&schema, &name, holders.as_ref(), is_decided) {
+        // It may have done without the sequence's lock, here or on a donor: then a new name or a DROP has overtaken it.
+        let is_gone = is_decided && !sequences::exists(&schema, &name);
+        if !is_gone && is_meant(&schema, &name, holders.as_ref(), is_decided) {
             sequences::pass(&schema, &name, last, mtm_logrep::sequences::is_bound(payload));
         }
         message::log(payload);

@@ -323,6 +323,12 @@ impl Applier {
         self.has_statements
     }
 
+    /// Whether a table of the transaction has values that name objects, such as those of type `regclass`.
+    pub fn names_objects(&self) -> bool {
+        let targets = self.described.iter().filter_map(|described| self.targets.get(described));
+        targets.flat_map(|target| &target.columns).any(|column| column.named.is_some())
+    }
+
     /// Which rows the transaction has changed or locked, unless it has changed the schema.
     pub fn reach(&self) -> mtm_node::reach::Reach {
         self.changed.reach(&xact::row_locked_relations(), &xact::row_shared_relations())

@@ -307,6 +307,11 @@ pub(crate) fn set_named(schema: &[u8], name: &[u8], at: Position) {
     set(relid, at);
 }
 
+/// Whether there is a sequence that a peer has named.
+pub(crate) fn exists(schema: &[u8], name: &[u8]) -> bool {
+    crate::pg::catalog::find(schema, name).is_some_and(is_permanent_sequence)
+}
+
 /// A sequence that a peer has named.
 fn find(schema: &[u8], name: &[u8]) -> pg_sys::Oid {
     let (c_schema, c_name) = (parse::c_text(schema), parse::c_text(name));

@@ -386,8 +386,10 @@ fn apply(
         two_phase_names::hold(gid, work, ddl.is_some());
         crate::user_two_phase::write(gid, work, false);
     }
+    // After a crash it would be applied again, when names of objects may have changed.
+    let means_the_same = || !schema_changed && !applier.names_objects();
     let keep = match rows {
-        Rows::Memory(rows) if rows.len() <= SMALL && !schema_changed && work.is_none() => {
+        Rows::Memory(rows) if rows.len() <= SMALL && work.is_none() && means_the_same() => {
             open_transactions::check(gid);
             Some(rows)
         }

@@ -8,6 +8,7 @@
 mod absent_node;
 mod addresses;
 mod advisory;
+mod applied_again;
 mod applied_as;
 pub mod arena;
 mod awaited_rows;
@@ -384,6 +385,7 @@ const GROUPS: &[&[Check]] = &[
     grouped::CHECKS,
     early::CHECKS,
     unflushed::CHECKS,
+    applied_again::CHECKS,
     health::CHECKS,
     balancing::CHECKS,
     monitoring::CHECKS,

@@ -122,8 +122,8 @@ pub enum StreamMessage<'a> {
         /// The sender had accepted abort.
         accepted_abort: bool,
     },
-    /// Recovery: as [`StreamMessage::Held`], but its changes cannot be read any more: it changed
-    /// the schema, and the sender has rolled it back since.
+    /// Recovery: as [`StreamMessage::Held`], but its changes cannot be read any more: the
+    /// sender has rolled it back just before, or since and it changed the schema.
     HeldGone {
         /// The transaction.
         gid: Gid,

@@ -359,15 +359,10 @@ unsafe fn parallel_safe(ctx: Context, lsn: Lsn, content: &[u8]) {
             return;
         }
         for (gid, accepted_abort) in safe.held {
-            let txn = match safe.users.iter().find(|(user, _)| *user == gid) {
-                Some((_, local)) => in_progress(ctx, *local),
-                None => gather_held(ctx, gid, lsn),
-            };
-            match txn.filter(|txn| !flags::was_sent(*txn)) {
-                Some(txn) => replay_prepared(ctx, txn, Prepared::Held(gid, accepted_abort), lsn),
-                None if plugin(ctx).recovery.gone.contains(&gid) => {
-                    send(ctx, &StreamMessage::HeldGone { gid, accepted_abort });
-                }
+            let of_user = safe.users.iter().find(|(user, _)| *user == gid);
+            let of_user = of_user.map(|(_, local)| (*local, Vec::new()));
+            match of_user.or_else(|| plugin(ctx).recovery.promised.get(&gid).cloned()) {
+                Some((xid, parts)) => send_held(ctx, (gid, accepted_abort), xid, &parts, lsn),
                 None => send(ctx, &StreamMessage::HeldElsewhere { gid, accepted_abort }),
             }
         }
@@ -375,19 +370,36 @@ unsafe fn parallel_safe(ctx: Context, lsn: Lsn, content: &[u8]) {
     }
 }
 
-/// The transaction that is held under this name. If a crash has left it prepared, its parts belong to it from here on.
+/// Tells of the local transaction `xid`, which is held. The `parts` that a crash has left it belong to it from here on.
 ///
 /// # Safety
 /// Within the callback of a non-transactional message, whose end is `lsn`.
-unsafe fn gather_held(ctx: Context, gid: Gid, lsn: Lsn) -> Option<Txn> {
+unsafe fn send_held(ctx: Context, held: (Gid, bool), xid: u32, parts: &[u32], lsn: Lsn) {
+    let (gid, accepted_abort) = held;
     // SAFETY: the caller's promise. Core does the same at a commit record, and passes over parts that it does not have.
+    // The slot keeps the commit log of what it reads.
     unsafe {
-        let (xid, parts) = plugin(ctx).recovery.promised.get(&gid)?.clone();
-        let txn = in_progress(ctx, xid)?;
-        for part in parts {
-            pg_sys::ReorderBufferCommitChild((*ctx).reorder, (*txn).xid, part.into(), lsn.0, lsn.0);
+        let is_gone = match in_progress(ctx, xid) {
+            Some(txn) if !flags::was_sent(txn) => {
+                for part in parts.iter().copied().map(Into::into) {
+                    pg_sys::ReorderBufferCommitChild(
+                        (*ctx).reorder,
+                        xid.into(),
+                        part,
+                        lsn.0,
+                        lsn.0,
+                    );
+                }
+                return replay_prepared(ctx, txn, Prepared::Held(gid, accepted_abort), lsn);
+            }
+            Some(_) => plugin(ctx).recovery.gone.contains(&gid),
+            // It has ended between the making of the list and its record.
+            None => pg_sys::TransactionIdDidAbort(xid.into()),
+        };
+        match is_gone {
+            true => send(ctx, &StreamMessage::HeldGone { gid, accepted_abort }),
+            false => send(ctx, &StreamMessage::HeldElsewhere { gid, accepted_abort }),
         }
-        Some(txn)
     }
 }
 
@@ -429,6 +441,8 @@ unsafe fn replay_prepared(ctx: Context, txn: Txn, prepared: Prepared, lsn: Lsn) 
         flags::forget_name(txn);
         let text = prepared.gid().to_string();
         let text = std::ffi::CString::new(text).expect("a gid has no zero byte");
+        // An earlier one of this name may have been dropped, and this one have come from a donor.
+        plugin(ctx).recovery.gone.remove(&prepared.gid());
         plugin(ctx).recovery.prepared = Some(prepared);
         plugin(ctx).recovery.sent = false;
         pg_sys::ReorderBufferPrepare(reorder, xid, text.as_ptr().cast_mut());

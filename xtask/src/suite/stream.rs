@@ -26,6 +26,7 @@ checks!("stream":
     held_after_a_crash_in_its_middle,
     held_open_and_spilled,
     held_and_rolled_back_since,
+    held_and_rolled_back_just_before,
     users_rolled_back_since,
     users_held_and_rolled_back_since,
     local_transactions_are_left_out,
@@ -467,6 +468,20 @@ fn held_and_rolled_back_since(a: &Arena) -> Result<()> {
         })?;
     }
     a.expect("SELECT count(*) FROM st_held", "4")
+}
+
+/// The list of what is held is made a moment before its record.
+fn held_and_rolled_back_just_before(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE IF NOT EXISTS st_block(id serial PRIMARY KEY)")?;
+    let slot = Slot::new(a, 1, "just_before")?;
+    while_held(a, "SELECT", |held, end| {
+        end(false)?;
+        shown(a, 1, "SELECT count(*) FROM pg_prepared_xacts", "0")?;
+        log_parallel_safe(a, 16, vec![(held, true)])?;
+        let all = events(&slot, "mode recovery", Said::ParallelSafe(GenNum(16)), 1)?;
+        ensure!(all.len() == 2 && all[0].said == Said::HeldGone(true), "{all:?}");
+        Ok(())
+    })
 }
 
 /// A user rolls back what he has prepared: where that is read later, the rows can be read

@@ -67,6 +67,8 @@ pub struct Applier {
     skips_locks: bool,
     /// It has changed the schema.
     has_statements: bool,
+    /// It has emptied a table.
+    truncates: bool,
     /// Descriptions of tables whose rows do without new indexes that call functions.
     failing: HashSet<Box<[u8]>>,
     pending: Pending,
@@ -110,6 +112,7 @@ impl Applier {
             is_committed: false,
             skips_locks: false,
             has_statements: false,
+            truncates: false,
             failing: HashSet::new(),
             changed: keys::Changed::default(),
             pending: Pending::default(),
@@ -134,6 +137,7 @@ impl Applier {
         self.is_committed = false;
         self.skips_locks = false;
         self.has_statements = false;
+        self.truncates = false;
         self.pending.begin();
         self.changed = keys::Changed::default();
         self.only = None;
@@ -238,6 +242,7 @@ impl Applier {
                 RowMessage::Truncate { tables, cascade: _, restart } => {
                     self.settle();
                     self.truncate(tables, restart);
+                    self.truncates = true;
                 }
                 RowMessage::User(bytes) => {
                     self.work = Some(Work::decode(bytes).unwrap_or_else(|e| error::malformed(&e)));
@@ -323,10 +328,12 @@ impl Applier {
         self.has_statements
     }
 
-    /// Whether a table of the transaction has values that name objects, such as those of type `regclass`.
-    pub fn names_objects(&self) -> bool {
-        let targets = self.described.iter().filter_map(|described| self.targets.get(described));
-        targets.flat_map(|target| &target.columns).any(|column| column.named.is_some())
+    /// Whether it comes out the same when it is applied again after a crash, beside others that were open. Not so with
+    /// names of objects, which nothing locks. Nor with TRUNCATE: others may have done without its sequences, and a donor
+    /// cannot read what a crash has ended and has changed the catalogs.
+    pub fn is_repeatable(&self) -> bool {
+        let mut targets = self.described.iter().filter_map(|table| self.targets.get(table));
+        !self.truncates && !targets.any(|target| target.names_objects)
     }
 
     /// Which rows the transaction has changed or locked, unless it has changed the schema.

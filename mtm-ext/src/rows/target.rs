@@ -49,6 +49,8 @@ pub(super) struct Target {
     pub(super) calls: bool,
     /// The same for each of its rows.
     pub(super) runs: bool,
+    /// Whether its values may name objects or roles.
+    pub(super) names_objects: bool,
     /// Places in the local row of generated columns.
     pub(super) generated: Vec<usize>,
     /// Domains whose values the rows may have.
@@ -129,6 +131,7 @@ impl Target {
                 computes,
                 calls,
                 runs,
+                names_objects: domains.seen.iter().copied().any(types::has_own_numbers),
                 generated,
                 domains: domains.found,
             }

@@ -386,10 +386,9 @@ fn apply(
         two_phase_names::hold(gid, work, ddl.is_some());
         crate::user_two_phase::write(gid, work, false);
     }
-    // After a crash it would be applied again, when names of objects may have changed.
-    let means_the_same = || !schema_changed && !applier.names_objects();
+    let is_plain = !schema_changed && work.is_none();
     let keep = match rows {
-        Rows::Memory(rows) if rows.len() <= SMALL && work.is_none() && means_the_same() => {
+        Rows::Memory(rows) if rows.len() <= SMALL && is_plain && applier.is_repeatable() => {
             open_transactions::check(gid);
             Some(rows)
         }

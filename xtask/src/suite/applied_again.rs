@@ -9,11 +9,15 @@ use crate::cluster::Kind;
 use crate::process::{self, State};
 use crate::session::Session;
 use crate::wait::promptly;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-checks!("applied_again": after_its_sequence_is_renamed, after_what_it_names_is_renamed);
+checks!("applied_again":
+    after_its_sequence_is_renamed,
+    after_what_it_names_is_renamed,
+    only_what_comes_out_the_same,
+);
 
 /// Stops the process that keeps a transaction open, in its sleep. There is none if that is prepared.
 fn stop_keeper(node: &Session) -> Result<()> {
@@ -83,4 +87,27 @@ fn after_what_it_names_is_renamed(a: &Arena) -> Result<()> {
     let write = "INSERT INTO aa_names VALUES (1, 'aa_before')";
     overtaken_before_a_crash(a, write, "ALTER TABLE aa_before RENAME TO aa_after")?;
     a.expect("SELECT name::text FROM aa_names", "aa_after")
+}
+
+/// All else is prepared at once.
+fn only_what_comes_out_the_same(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE TYPE aa_pair AS (n int, kinds regtype[]); CREATE TABLE aa_plain(id int)")?;
+    a.run(1, "CREATE TABLE aa_nested(pair aa_pair); CREATE TABLE aa_rights(rights aclitem[])")?;
+    let two = admin(a, 2)?;
+    two.run("SELECT pg_create_logical_replication_slot('aa_log', 'test_decoding', true)")?;
+    let promises = "SELECT count(*) FROM pg_logical_slot_get_binary_changes('aa_log', NULL, NULL)
+                     WHERE data LIKE '%prefix: mtm-open%'";
+    for (sql, kept_open) in [
+        ("INSERT INTO aa_plain VALUES (1)", true),
+        ("INSERT INTO aa_nested VALUES ('(1,{int4})')", false),
+        ("INSERT INTO aa_rights VALUES ('{mtm=r/mtm}')", false),
+        ("TRUNCATE aa_plain", false),
+    ] {
+        a.run(1, sql)?;
+        ensure!((two.one(promises)? != "0") == kept_open, "{sql}: kept open is not {kept_open}");
+    }
+    Ok(two.run("SELECT pg_drop_replication_slot('aa_log')").map(drop)?)
 }

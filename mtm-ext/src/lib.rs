@@ -40,6 +40,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     load_config: config::load,
     login: hook::access::login,
     statement: hook::access::statement,
+    query_starts: hook::access::require_service,
     calls: hook::access::calls,
     writes: hook::access::writes,
     verify_address: addresses::verify,

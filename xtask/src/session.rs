@@ -272,9 +272,18 @@ impl Session {
     /// # Errors
     /// The server's error.
     pub fn execute_after(&self, sql: &str, between: &str) -> Result<u64, SqlError> {
-        let statement = limited(self.limit, self.client.prepare(sql))?;
+        let execute = self.parse(sql)?;
         self.run(between)?;
-        limited(self.limit, self.client.execute(&statement, &[]))
+        execute()
+    }
+
+    /// Sends the Parse of a statement without parameters. What it returns executes that, and counts the rows.
+    ///
+    /// # Errors
+    /// The server's error.
+    pub fn parse(&self, sql: &str) -> Result<impl Fn() -> Result<u64, SqlError>, SqlError> {
+        let statement = limited(self.limit, self.client.prepare(sql))?;
+        Ok(move || limited(self.limit, self.client.execute(&statement, &[])))
     }
 
     /// Runs one statement in the extended protocol; the integers in its first column, which come in binary.

@@ -50,6 +50,11 @@ fn look_and_compare() -> (Standing, GenNum) {
             return (Standing::Serves(Instant(good)), recovered_into);
         }
         let standing = node.standing(now, cluster::connected(), !cluster::is_refereed_out());
+        if matches!(standing, Standing::Serves(_)) {
+            // It may have got commits without a promise since the last look. A snapshot that is older, and was not read
+            // with yet, is brought up to date for them as for one.
+            shmem::header().promises.fetch_add(1, Ordering::Release);
+        }
         serving_until.store(standing.until().0, Ordering::Release);
         (standing, recovered_into)
     });
@@ -283,7 +288,8 @@ pub fn statement(about: &dyn Fn() -> About) {
     super::lost_locks::statement(about);
 }
 
-fn require_service(about: &dyn Fn() -> About) {
+/// Returns if this node may answer what is `about` that.
+pub fn require_service(about: &dyn Fn() -> About) {
     let old = OLD_SNAPSHOT.get() != 0;
     if serves_for_sure() && !old {
         return;

@@ -21,6 +21,8 @@ pub struct Callbacks {
     pub login: fn(&str, &dyn Fn() -> u32),
     /// A statement or a query is about to run.
     pub statement: fn(&dyn Fn() -> About),
+    /// A query settles on its snapshot, perhaps long before it runs.
+    pub query_starts: fn(&dyn Fn() -> About),
     /// A call of a function is made ready, perhaps outside of any statement.
     pub calls: fn(),
     /// Something is about to be written for good: returns if it may.

@@ -188,6 +188,9 @@ fn reads_directly(function: pg_sys::Oid) -> bool {
 unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc, later: &mut Places) -> bool {
     // SAFETY: a query that is about to begin.
     unsafe {
+        (callbacks::callbacks().query_starts)(&|| {
+            statement_hooks::about_query((*desc).plannedstmt)
+        });
         // With another one to compare it is a new one, also in a transaction that keeps its first.
         let keeps = statement_hooks::keeps_its_snapshot() && (*desc).crosscheck_snapshot.is_null();
         if keeps && SETTLED.get() == statement_hooks::transaction() {

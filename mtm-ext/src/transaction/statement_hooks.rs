@@ -252,15 +252,21 @@ pub fn rows_wanted(query: &pg_sys::QueryDesc) -> Option<u64> {
 unsafe extern "C-unwind" fn check_query(plan: *const pg_sys::PlannedStmt) -> bool {
     logged_in();
     // SAFETY: the server's argument.
-    (callbacks::callbacks().statement)(&|| match unsafe { only_looks(plan) } {
-        true => About::Cluster,
-        false => About::Data,
-    });
+    (callbacks::callbacks().statement)(&|| unsafe { about_query(plan) });
     // SAFETY: as above.
     unsafe {
         single_statement::runs(plan);
         upserts::query_begins(plan)
     }
+}
+
+/// What a query is about.
+///
+/// # Safety
+/// A plan that is about to run.
+pub(super) unsafe fn about_query(plan: *const pg_sys::PlannedStmt) -> About {
+    // SAFETY: the caller's promise.
+    if unsafe { only_looks(plan) } { About::Cluster } else { About::Data }
 }
 
 /// Whether a plan does nothing but look at the cluster through the functions and views of schema

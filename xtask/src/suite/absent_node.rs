@@ -17,6 +17,7 @@ checks!("absent_node":
     its_own_locks_are_void,
     its_locked_sequence_goes_on,
     its_old_snapshot_stays_refused,
+    nothing_old_is_read_after_its_return,
     its_unlogged_rows_count_on_its_return,
     its_sessions_end,
     nobody_waits_for_its_answer,
@@ -158,6 +159,24 @@ fn its_old_snapshot_stays_refused(a: &Arena) -> Result<()> {
     cut.heal()?;
     all_online(a)?;
     fails(&reader, "ROLLBACK TO s; TABLE an_old", "40001")
+}
+
+/// A cursor and a driver's Parse take their snapshots before they run anything.
+fn nothing_old_is_read_after_its_return(a: &Arena) -> Result<()> {
+    table(a, "an_parsed", 0)?;
+    let (cursor, driver) = (a.on(3)?, a.on(3)?);
+    driver.run("TABLE an_parsed")?;
+    let cut = Cut::between(a, 3, &[1, 2])?;
+    go_on_without(a, 3)?;
+    a.run(1, "INSERT INTO an_parsed VALUES (1)")?;
+    let declared = fails(&cursor, "BEGIN; DECLARE c CURSOR FOR TABLE an_parsed", "57P03");
+    driver.run("BEGIN ISOLATION LEVEL REPEATABLE READ")?;
+    let execute = driver.parse("TABLE an_parsed")?;
+    cut.heal()?;
+    all_online(a)?;
+    let rows = execute()?;
+    ensure!(rows == 1, "the transaction has {rows} rows; and the cursor: {declared:?}");
+    declared
 }
 
 fn its_unlogged_rows_count_on_its_return(a: &Arena) -> Result<()> {

@@ -140,7 +140,8 @@ pub struct Header {
     /// Until then clients are served without another look at the machine; monotonic us. Set and
     /// taken back under `NODE` only.
     pub serving_until_us: AtomicU64,
-    /// So many times something was promised that readers wait for. Changes under `NODE` only.
+    /// So many times something was promised that readers wait for, or the node was found to serve. Changes under
+    /// `NODE` only.
     pub promises: AtomicU64,
     /// So many of them had been given when somebody found that nothing was left of them. Changes under `NODE`
     /// only.

@@ -35,8 +35,11 @@ pub unsafe fn skips(stmt: *const pg_sys::Node) -> bool {
         match (*stmt).type_ {
             NodeTag::T_NotifyStmt => {}
             NodeTag::T_ListenStmt => {
-                if session::replicates() {
-                    shmem::node(|state| state.mine().listens = proc::my_pid());
+                // Also before the server is a node: the session may outlast that.
+                if xact::is_ordinary_process() && !session::is_admin() {
+                    shmem::node(|state| {
+                        state.mine().listens = (proc::my_pid(), xact::my_database())
+                    });
                 }
                 return false;
             }
@@ -158,21 +161,15 @@ pub fn rolled_back() {
 /// This node has missed transactions and gets them from another one, without their notifications. Who listens
 /// would never know: his connection ends, as when the server has restarted.
 pub fn end_listeners() {
-    let listeners: Vec<proc::ProcNo> = shmem::node(|state| {
-        let all = state.backends.iter_mut().enumerate();
-        let listen = all.filter_map(|(at, backend)| {
-            let pid = core::mem::take(&mut backend.listens);
-            (pid != 0 && proc::pid_of(at as proc::ProcNo) == pid).then_some(at as proc::ProcNo)
-        });
-        listen.collect()
-    });
+    let listeners =
+        shmem::node(|state| state.marked(xact::my_database(), |backend| backend.listens));
     if !listeners.is_empty() {
         pgrx::log!(
             "multimaster: ending {} session(s) that listen: notifications were missed",
             listeners.len()
         );
     }
-    listeners.into_iter().for_each(proc::terminate);
+    listeners.into_iter().for_each(proc::terminate_pid);
 }
 
 /// The longest payload: `NOTIFY_PAYLOAD_MAX_LENGTH`.

@@ -3,6 +3,7 @@
 use super::arena::{Arena, is_retryable};
 use super::checks;
 use super::failover::{GO_ON_WITHIN, all_online};
+use super::settings::Trio;
 use crate::cluster::Kind;
 use crate::session::Session;
 use crate::wait::until;
@@ -19,6 +20,7 @@ checks!("notify":
     prepared_while_undecided,
     functions_that_run_everywhere,
     ended_where_some_were_missed,
+    also_who_listened_before_the_cluster,
     switched_off,
     refused_as_on_one_server,
     no_peer_repeats_those_of_an_index_build,
@@ -313,6 +315,31 @@ fn ended_where_some_were_missed(a: &Arena) -> Result<()> {
     let mut ears = Ears::open(a, "n_missed")?;
     a.run(1, "NOTIFY n_missed, 'end'")?;
     ears.expect(&["end"])
+}
+
+/// Applications connect as soon as their server has the library.
+fn also_who_listened_before_the_cluster(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let trio = Trio::start(a, [&[]; 3])?;
+    let listener = trio.on(3)?;
+    listener.run("LISTEN n_early")?;
+    let there =
+        format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {}", listener.backend()?);
+    trio.init(&trio.peers())?;
+    let is_there = |count: &str| {
+        until(&format!("node 3 serves, with {count} listeners"), GO_ON_WITHIN, || {
+            Ok((trio.on(3)?.one(&there)? == count).then_some(()))
+        })
+    };
+    is_there("1")?;
+    trio.servers[2].freeze();
+    let sent = until("the others go on", GO_ON_WITHIN, || {
+        Ok(trio.on(1)?.run("NOTIFY n_early, 'missed'").ok())
+    });
+    trio.servers[2].thaw();
+    sent.and_then(|_| is_there("0"))
 }
 
 fn switched_off(a: &Arena) -> Result<()> {

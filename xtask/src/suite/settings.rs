@@ -91,7 +91,7 @@ impl Trio {
         server.start()
     }
 
-    fn peers(&self) -> Vec<String> {
+    pub(super) fn peers(&self) -> Vec<String> {
         self.servers[1..].iter().map(Server::conninfo).collect()
     }
 

@@ -137,8 +137,8 @@ pub struct Backend {
     pub of_nodes: i32,
     /// The process with this pid is a session of another node.
     pub opened_by: Option<(i32, Opener)>,
-    /// The process with this pid has executed LISTEN.
-    pub listens: i32,
+    /// The process with this pid has executed LISTEN in this database.
+    pub listens: (i32, u32),
     /// The process with this pid, in this database, has been allowed to write messages into the log because everybody was.
     pub emits: (i32, u32),
     /// The process with this pid has been let into this database as a client. Its first commit takes that back.
@@ -271,7 +271,7 @@ impl Backend {
         awaits_sessions: None,
         of_nodes: 0,
         opened_by: None,
-        listens: 0,
+        listens: (0, 0),
         emits: (0, 0),
         admitted: (0, 0),
         under_way: false,

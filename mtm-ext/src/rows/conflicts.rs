@@ -223,7 +223,8 @@ unsafe fn place_of(rel: pg_sys::Relation, relation: &Relation<'_>, number: i16) 
 }
 
 /// Whether these columns are what the rows of this table are known by; if they are not, its
-/// changes touch the whole table anyway.
+/// changes touch the whole table anyway. Not while it is locked: a user's prepared transaction may
+/// have it, whose end comes later.
 ///
 /// # Safety
 /// Inside a transaction; the table exists.
@@ -231,7 +232,10 @@ unsafe fn is_key(parent: Oid, columns: &[i16]) -> bool {
     let lock = pg_sys::AccessShareLock as i32;
     // SAFETY: the table is open and locked while its indexes are looked at.
     unsafe {
-        let rel = pg_sys::try_table_open(parent, lock);
+        if !pg_sys::ConditionalLockRelationOid(parent, lock) {
+            return false;
+        }
+        let rel = pg_sys::try_table_open(parent, pg_sys::NoLock as i32);
         if rel.is_null() {
             return false;
         }

@@ -21,6 +21,7 @@ checks!("prepared_locks":
     a_returning_node_takes_them,
     whoever_its_donor_is,
     its_own_session_makes_way,
+    a_locked_parent_slows_no_replay,
     parents_in_partitions,
     an_endless_cast_keeps_no_node_out,
 );
@@ -154,6 +155,24 @@ fn its_own_session_makes_way(a: &Arena) -> Result<()> {
     holder.run("BEGIN; SELECT FROM pl_way FOR UPDATE")?;
     frozen(a, || go_on_without(a, 3).and_then(|()| a.run(1, &prepare).map(drop)))?;
     has_its_locks(a, "pl_way")
+}
+
+/// Who deletes children needs no lock on their parent, whose end lies behind that in the donor's log.
+fn a_locked_parent_slows_no_replay(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE pl_altered(id int PRIMARY KEY); INSERT INTO pl_altered VALUES (1);
+         CREATE TABLE pl_kids(id int PRIMARY KEY, parent int REFERENCES pl_altered);
+         INSERT INTO pl_kids SELECT generate_series(1, 20), 1",
+    )?;
+    frozen(a, || {
+        go_on_without(a, 3)?;
+        a.run(1, "BEGIN; ALTER TABLE pl_altered ADD x int; PREPARE TRANSACTION 'pl_a'")?;
+        let delete = |id| a.run(1, &format!("DELETE FROM pl_kids WHERE id = {id}")).map(drop);
+        let deleted = (1..=20).try_for_each(delete);
+        a.run(1, "COMMIT PREPARED 'pl_a'").and(deleted)
+    })?;
+    a.expect("SELECT count(*) FROM pl_kids", "0")
 }
 
 /// A query on them might call a user's function, a look into their indexes does not.

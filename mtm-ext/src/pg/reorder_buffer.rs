@@ -210,6 +210,26 @@ pub unsafe fn find(
     None
 }
 
+/// Makes other transactions a part of this one, as its commit record would. The slot goes on keeping their records, which
+/// may be older than its own: core looks at the first transaction that is nobody's part for that.
+///
+/// # Safety
+/// Within the callback of a record that ends at `lsn`.
+pub unsafe fn adopt(reorder: *mut pg_sys::ReorderBuffer, xid: u32, parts: &[u32], lsn: u64) {
+    // SAFETY: the caller's promise. An earlier place only keeps more of the log.
+    unsafe {
+        for part in parts.iter().copied() {
+            let Some(found) = numbered(reorder, part.into()) else { continue };
+            let needs = (*found).restart_decoding_lsn;
+            find(reorder, |txn| {
+                (*txn).restart_decoding_lsn = needs.min((*txn).restart_decoding_lsn);
+                false
+            });
+            pg_sys::ReorderBufferCommitChild(reorder, xid.into(), part.into(), lsn, lsn);
+        }
+    }
+}
+
 /// An element of `ReorderBuffer.by_txn`.
 #[repr(C)]
 struct Numbered {

@@ -376,20 +376,11 @@ unsafe fn parallel_safe(ctx: Context, lsn: Lsn, content: &[u8]) {
 /// Within the callback of a non-transactional message, whose end is `lsn`.
 unsafe fn send_held(ctx: Context, held: (Gid, bool), xid: u32, parts: &[u32], lsn: Lsn) {
     let (gid, accepted_abort) = held;
-    // SAFETY: the caller's promise. Core does the same at a commit record, and passes over parts that it does not have.
-    // The slot keeps the commit log of what it reads.
+    // SAFETY: the caller's promise. The slot keeps the commit log of what it reads.
     unsafe {
         let is_gone = match in_progress(ctx, xid) {
             Some(txn) if !flags::was_sent(txn) => {
-                for part in parts.iter().copied().map(Into::into) {
-                    pg_sys::ReorderBufferCommitChild(
-                        (*ctx).reorder,
-                        xid.into(),
-                        part,
-                        lsn.0,
-                        lsn.0,
-                    );
-                }
+                flags::adopt((*ctx).reorder, xid, parts, lsn.0);
                 return replay_prepared(ctx, txn, Prepared::Held(gid, accepted_abort), lsn);
             }
             Some(_) => plugin(ctx).recovery.gone.contains(&gid),

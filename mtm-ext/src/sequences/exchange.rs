@@ -171,14 +171,33 @@ pub(crate) fn pass(schema: &[u8], name: &[u8], last: i64, is_bound: bool) {
         || unsafe { pg_sys::ConditionalLockRelationOid(relid, pg_sys::RowExclusiveLock as i32) };
     // Who is in the way of a replay is ended, but for what users have prepared: its end may lie behind this.
     let gets_way = || replays() && shmem::node(|state| state.users().iter().next().is_none());
+    let installs = INSTALLS.get();
     if let Some(share) = share()
         && !own.cycle
-        && (is_free() || proxies::want(relid) || gets_way())
+        && (is_free() || !installs && (proxies::want(relid) || gets_way()))
     {
         last_value::advance(relid, |at| {
             if is_bound { at.skipping(&own, last) } else { at.passing(&own, share.stride(), last) }
         });
+        if installs {
+            // SAFETY: it was locked twice, to see that it is free and to move it.
+            (0..2).for_each(|_| unsafe {
+                pg_sys::UnlockRelationOid(relid, pg_sys::RowExclusiveLock as i32)
+            });
+        }
     }
+}
+
+thread_local! {
+    static INSTALLS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `install` for a transaction that a donor holds undecided. It may hold another one that has locked a sequence, which
+/// the first has done without: so [`pass`] neither waits for that lock nor keeps it.
+pub(crate) fn installing(install: impl FnOnce()) {
+    INSTALLS.set(true);
+    install();
+    INSTALLS.set(false);
 }
 
 /// A peer's word that no value up to `last` is handed out any more, before the definition changes.

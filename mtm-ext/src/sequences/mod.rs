@@ -27,7 +27,7 @@ pub(crate) use definitions::options_as_text;
 use definitions::{Record, definition, recorded};
 pub(crate) use exchange::{
     announce_used, apply_floor, before_alter, continue_behind, floors, function_prepared,
-    identity_changes, identity_sources, like_identity, pass, position_as_text,
+    identity_changes, identity_sources, installing, like_identity, pass, position_as_text,
     refuse_native_setval,
 };
 pub(crate) use setval::part_rolled_back;

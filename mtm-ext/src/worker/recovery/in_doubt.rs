@@ -9,7 +9,7 @@ use crate::pg::shmem;
 use crate::transaction::wal_records::LogRecord;
 use crate::transaction::{commit_record, prepared};
 use crate::worker::resolver;
-use crate::{ddl, machine, user_two_phase};
+use crate::{ddl, machine, sequences, user_two_phase};
 use mtm_core::{GenNum, Gid, Lsn};
 use mtm_generations::{Input as Generation, StatusInGeneration};
 use mtm_logrep::journal::Installed;
@@ -73,7 +73,7 @@ impl Replay {
             }
         }
         for (gid, accepted) in installs {
-            self.install(&gid, accepted);
+            sequences::installing(|| self.install(&gid, accepted));
         }
         true
     }

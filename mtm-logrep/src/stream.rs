@@ -130,7 +130,8 @@ pub enum StreamMessage<'a> {
         /// The sender had accepted abort.
         accepted_abort: bool,
     },
-    /// Recovery: the sender's ParallelSafe record; what it held came right before.
+    /// The sender's ParallelSafe record. In recovery what it held came right before. Since protocol 3 other
+    /// streams name that of the current generation, which their readers may yet have to recover for.
     ParallelSafe {
         /// The generation it speaks of.
         num: GenNum,

@@ -8,18 +8,20 @@ use super::shared::{
 use super::state::{Current, Kept, Plugin};
 use super::{group, locks, stream, unflushed};
 use crate::pg::reorder_buffer as flags;
-use crate::pg::{shmem, unguarded, walwake};
+use crate::pg::{session, shmem, unguarded, walwake};
 use crate::rows::{Encoded, Unshippable};
 use core::ffi::{CStr, c_char, c_int};
-use mtm_core::{Gid, Lsn};
+use mtm_core::{GenNum, Gid, Lsn};
 use mtm_logrep::announcement::{
-    self, Announcement, DDL_PREFIX, LOCK_PREFIX, MARKER_PREFIX, NOTIFY_PREFIX, PREFIX, USER_PREFIX,
-    USER_PREPARED_PREFIX,
+    self, Announcement, DDL_PREFIX, LOCK_PREFIX, MARKER_PREFIX, NOTIFY_PREFIX,
+    PARALLEL_SAFE_PREFIX, PREFIX, USER_PREFIX, USER_PREPARED_PREFIX,
 };
 use mtm_logrep::ddl::Rows;
 use mtm_logrep::early::Early;
+use mtm_logrep::journal::ParallelSafe;
 use mtm_logrep::row::RowWriter;
 use mtm_logrep::stream::StreamMessage;
+use mtm_node::protocol::Protocol;
 use pgrx::pg_sys;
 
 #[pgrx::pg_guard]
@@ -158,6 +160,10 @@ pub(super) unsafe extern "C-unwind" fn message(
             send(ctx, &StreamMessage::CommitMark { gid, lsn: Lsn(lsn) });
         } else if transactional && prefix == MARKER_PREFIX.as_bytes() {
             take_marker(ctx, txn, content);
+        } else if !transactional && prefix == PARALLEL_SAFE_PREFIX.as_bytes() {
+            if let Some(num) = current_generation_of(content) {
+                send(ctx, &StreamMessage::ParallelSafe { num, lsn: Lsn(lsn) });
+            }
         } else if !transactional && prefix == PREFIX.as_bytes() {
             match (Announcement::decode(content), announcement::followers(content)) {
                 (Ok(announcement), Ok(followers)) => {
@@ -170,6 +176,13 @@ pub(super) unsafe extern "C-unwind" fn message(
             }
         }
     }
+}
+
+/// The generation of a ParallelSafe record, if a peer may still have to recover up to it and understands to be told.
+fn current_generation_of(record: &[u8]) -> Option<GenNum> {
+    let num = ParallelSafe::decode(record).ok()?.num;
+    let current = shmem::node(|state| Some(state.node()?.membership().current().generation.num));
+    (current == Some(num) && session::writes(Protocol::THIRD)).then_some(num)
 }
 
 /// Replays an announced transaction as if it were prepared here.

@@ -6,10 +6,14 @@ use super::compare;
 use super::cut::Cut;
 use super::endless::limit;
 use super::failing::said_since;
+use super::failover::GO_ON_WITHIN;
+use crate::host::give_to_server;
 use crate::server::DATABASE;
 use crate::session::Session;
 use crate::wait::{promptly, until};
 use anyhow::{Context, Result, ensure};
+use nix::sys::stat::Mode;
+use nix::unistd::mkfifo;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -23,6 +27,7 @@ checks!("replay":
     another_donor_takes_over,
     seen_commits_keep_nobody_waiting,
     a_statement_rolls_a_part_back,
+    who_has_not_voted_keeps_its_place,
     a_function_of_an_index_rolls_a_part_back,
     libraries_of_sessions_are_loaded,
     a_failed_try_leaves_no_names,
@@ -536,4 +541,36 @@ fn libraries_of_sessions_are_loaded(a: &Arena) -> Result<()> {
     super::failover::all_online(a)?;
     a.run(3, "ALTER SYSTEM RESET session_preload_libraries")?;
     a.run(3, "SELECT pg_reload_conf(); DROP EXTENSION needy").map(drop)
+}
+
+/// A member that has not voted is no donor, and recovers up to its donor's ParallelSafe record. It may begin that late;
+/// until then its stream goes on, and must not confirm the record.
+fn who_has_not_voted_keeps_its_place(a: &Arena) -> Result<()> {
+    let (one, three) = (super::failing::admin(a, 1)?, a.cluster.node(3)?);
+    a.cluster.node(2)?.stop()?;
+    super::failover::go_on_without(a, 2)?;
+    // Its next vote is never written.
+    let pipe = three.data.join("multimaster/generation.new");
+    mkfifo(&pipe, Mode::S_IRUSR | Mode::S_IWUSR)?;
+    give_to_server(&pipe)?;
+    let has_passed = || {
+        a.cluster.node(2)?.start()?;
+        let generation =
+            "SELECT gen_num FROM mtm.status() WHERE status = 'online' AND gen_members = '{1,2,3}'";
+        let new = until("all are members again", GO_ON_WITHIN, || Ok(one.run(generation)?.pop()))?;
+        let end = one.one("SELECT pg_current_wal_flush_lsn()")?;
+        let stream = format!(
+            "SELECT flush_lsn >= '{end}' FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid
+              WHERE slot_name = 'mtm_slot_3' AND write_lsn >= '{end}'"
+        );
+        let passed = until("node 3 has read on", GO_ON_WITHIN, || Ok(one.run(&stream)?.pop()))?;
+        anyhow::Ok(passed[0].as_deref() == Some("t") && one.run(generation)?.pop() == Some(new))
+    };
+    let has_passed = has_passed();
+    three.kill()?;
+    std::fs::remove_file(&pipe)?;
+    three.start()?;
+    super::failover::all_online(a)?;
+    ensure!(!has_passed?, "node 3 has confirmed the record that it is going to need");
+    Ok(())
 }

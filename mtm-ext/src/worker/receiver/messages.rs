@@ -65,6 +65,7 @@ impl Receiver {
                 self.position.committed(lsn, gid);
             }
             StreamMessage::Place { lsn } => self.position.reached(lsn),
+            StreamMessage::ParallelSafe { num, .. } => self.position.parallel_safe(num),
             StreamMessage::Early { xid, payload } => {
                 let origin = self.origin;
                 let early = self.early.entry(xid).or_insert_with(|| EarlyIncoming::new(origin));

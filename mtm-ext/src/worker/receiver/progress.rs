@@ -4,7 +4,8 @@ use super::Receiver;
 use crate::pg::conn::{Conn, ConnError};
 use crate::pg::{bgworker, proc, shmem};
 use core::sync::atomic::Ordering;
-use mtm_core::{Gid, Instant, Lsn};
+use mtm_core::{GenNum, Gid, Instant, Lsn};
+use mtm_generations::{Membership, StatusInGeneration};
 use mtm_node::Role;
 use mtm_paxos::commit::{Decree, ParticipantState};
 
@@ -65,9 +66,17 @@ impl Receiver {
         let position = &mut self.position;
         shmem::node(|state| {
             let Some(mut node) = state.node() else { return };
+            position.pass_unless(|num| may_recover_for(node.membership(), num));
             position.confirm(idle, |gid| is_durable(&mut node, gid));
         });
     }
+}
+
+/// Whether this node recovers for that generation, or has not heard of it yet.
+fn may_recover_for(membership: &Membership, num: GenNum) -> bool {
+    let current = membership.current().generation.num;
+    let recovers = membership.status_in_generation() == StatusInGeneration::Recovery;
+    current < num || current == num && recovers
 }
 
 /// Whether a transaction that a peer has committed is durably committed here.

@@ -149,12 +149,15 @@ fn what_the_donor_holds_makes_way_for_nothing() {
     let mut three = Host::new(3);
     three.elect(2, NodeSet::first(2), NodeSet::first(2));
     three.elect(3, NodeSet::first(3), NodeSet::only(node(1)));
-    three.feed(Input::DonorHolds { num: GenNum(3), gid, accepted_abort: false });
+    for gid in [gid, Gid { xid: Xid(5), ..gid }] {
+        three.feed(Input::DonorHolds { num: GenNum(3), gid, accepted_abort: false });
+    }
     three.feed(Input::DonorHoldsNoMore(GenNum(3)));
     three.feed(Input::RecoveryDone(gid));
     assert!(!three.feed(Input::Drop(gid)).contains(&Effect::DropPrepared(gid)));
-    // The others have gone on without this node, and may have rolled it back.
+    // The others go on without this node, which cannot follow while the second one waits to be installed.
     three.elect(4, NodeSet::first(2), NodeSet::first(2));
+    assert_eq!(three.core.membership().current().generation.num, GenNum(3));
     assert!(three.feed(Input::Drop(gid)).contains(&Effect::DropPrepared(gid)));
 }
 

@@ -77,6 +77,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     rows_released: hook::row_locks::ended,
     locks_released: hook::commit::locks_released,
     advisory_released: hook::advisory::released,
+    advisory_locks_early: hook::advisory::lock_early,
     advisory_unlocked: hook::advisory::wake_waiting,
     prepared_ended: hook::advisory::say_freed,
     refuse_unless_online: hook::commit_errors::refuse_unless_online,

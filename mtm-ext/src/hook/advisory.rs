@@ -3,7 +3,7 @@
 
 use super::{access, row_locks};
 use crate::locks::advisory::{self, Span};
-use crate::pg::{lockwait, proc, session, shmem, sqlrun, timeouts};
+use crate::pg::{lockwait, proc, session, shmem, sqlrun, timeouts, xact};
 use crate::transaction::writes_past_cluster;
 use crate::{dmq, guc, machine, report};
 use core::cell::{Cell, RefCell};
@@ -42,6 +42,23 @@ pub fn travel() -> bool {
     session::is_in_cluster() && session::writes(Protocol::THIRD) && !stay_here()
 }
 
+/// This session's locks count for other nodes from now on.
+fn join() {
+    if !JOINED.replace(true) {
+        shmem::advisory(|locks| locks.join(proc::my_procno() as usize, proc::my_pid()));
+        advisory::wake_at_exit();
+    }
+}
+
+/// The server's own function is about to take a lock, since this is no node yet or the extension is not updated. The
+/// session may still have it after that.
+pub fn lock_early() {
+    let is_client = xact::is_ordinary_process() && !session::is_admin() && !sqlrun::is_own();
+    if is_client && guc::ADVISORY_LOCKS.get() {
+        join();
+    }
+}
+
 /// Takes a lock; `false` if another session has it and this one does not wait.
 pub fn lock(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
     WANTED.set(true);
@@ -49,10 +66,7 @@ pub fn lock(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
         return advisory::take(key, mode, span, waits);
     }
     let me = proc::my_procno() as usize;
-    if !JOINED.replace(true) {
-        shmem::advisory(|locks| locks.join(me, proc::my_pid()));
-        advisory::wake_at_exit();
-    }
+    join();
     if span == Span::Transaction {
         LOCKED.with_borrow_mut(|locked| {
             if locked.len() <= MOST_LEFT && !locked.contains(&(key, mode)) {

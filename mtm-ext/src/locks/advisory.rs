@@ -2,7 +2,7 @@
 //! planned ([`crate::ddl`]), as those of `setval()` are.
 
 use crate::pg::callbacks::callbacks;
-use crate::pg::{compat, rights, shmem, xact};
+use crate::pg::{compat, rights, session, shmem, xact};
 use core::cell::Cell;
 use core::ffi::{CStr, c_int};
 use core::sync::atomic::Ordering;
@@ -79,8 +79,14 @@ thread_local! {
 
 /// The server prepares the call of a function.
 pub fn function_prepared(function: Oid) {
-    if RELEASE.contains(&function.to_u32()) {
+    let function = function.to_u32();
+    if RELEASE.contains(&function) {
         RELEASES.set(true);
+    } else if takes(function) {
+        let is_node = shmem::header().configured.load(Ordering::Acquire) != 0;
+        if !is_node || session::is_in_cluster() && !is_exchanged(function) {
+            (callbacks().advisory_locks_early)();
+        }
     }
 }
 

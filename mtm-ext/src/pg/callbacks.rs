@@ -95,6 +95,8 @@ pub struct Callbacks {
     pub locks_released: fn(),
     /// The transaction has released its advisory locks, and ended for all nodes.
     pub advisory_released: fn(),
+    /// The server's own function takes one, where ours is not there yet.
+    pub advisory_locks_early: fn(),
     /// Some may have been released at another time.
     pub advisory_unlocked: fn(),
     /// A user's prepared transaction has released its locks.

@@ -2,8 +2,9 @@
 
 use super::arena::{Arena, flat};
 use super::checks;
-use super::failover::{GO_ON_WITHIN, all_online};
+use super::failover::{BACK_WITHIN, GO_ON_WITHIN, all_online};
 use super::row_waits::while_waits;
+use super::settings::Trio;
 use crate::cluster::Kind;
 use crate::session::Session;
 use crate::wait::until;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 checks!("advisory":
     prepared_before_the_cluster,
+    taken_before_the_cluster,
     all_functions_exclude_other_nodes,
     counted_and_released,
     a_release_wakes_who_waits,
@@ -415,6 +417,23 @@ fn prepared_before_the_cluster(a: &Arena) -> Result<()> {
     ensure!(plan.contains("mtm.advisory_lock"), "the lock stays on its node: {plan}");
     drop((admin, driver));
     cluster.destroy()
+}
+
+/// An application's leader has its lock for weeks.
+fn taken_before_the_cluster(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let trio = Trio::start(a, [&[]; 3])?;
+    let leader = trio.on(3)?;
+    leader.run("SELECT pg_advisory_lock(7330)")?;
+    trio.init(&trio.peers())?;
+    let rival = until("node 1 serves", BACK_WITHIN, || Ok(Some(trio.on(1)?)))?;
+    let got = rival.one("SELECT pg_try_advisory_lock(7330)")?;
+    // It is ended if its node had to recover.
+    ensure!(got == "f" || leader.run("SELECT").is_err(), "two sessions have the lock");
+    drop(leader);
+    Ok(rival.run("SELECT pg_advisory_lock(7330)").map(drop)?)
 }
 
 /// He stands behind somebody who wants the lock alone, while its holder waits for him.

@@ -29,7 +29,7 @@ checks!("failover":
 /// printed. The default heartbeat timeout is 2 s.
 pub(super) const GO_ON_WITHIN: Duration = Duration::from_secs(15);
 /// Who comes back is online by itself within this time.
-const BACK_WITHIN: Duration = Duration::from_secs(60);
+pub(super) const BACK_WITHIN: Duration = Duration::from_secs(60);
 
 fn seconds(time: Duration) -> String {
     format!("{:.2} s", time.as_secs_f64())

@@ -239,10 +239,14 @@ unsafe fn is_key(parent: Oid, columns: &[i16]) -> bool {
         if rel.is_null() {
             return false;
         }
-        let is_key = catalog::key_columns(rel).is_some_and(|mut key| {
-            key.sort_unstable();
-            key == columns
-        });
+        let index = catalog::key_index(rel);
+        let is_free =
+            index != pg_sys::InvalidOid && pg_sys::ConditionalLockRelationOid(index, lock);
+        let is_key = is_free
+            && catalog::key_columns(rel).is_some_and(|mut key| {
+                key.sort_unstable();
+                key == columns
+            });
         pg_sys::table_close(rel, lock);
         is_key
     }

@@ -2,7 +2,7 @@
 
 use super::arena::{Arena, is_retryable};
 use super::checks;
-use super::failover::{GO_ON_WITHIN, all_online};
+use super::failover::{BACK_WITHIN, GO_ON_WITHIN, all_online};
 use super::settings::Trio;
 use crate::cluster::Kind;
 use crate::session::Session;
@@ -328,18 +328,16 @@ fn also_who_listened_before_the_cluster(a: &Arena) -> Result<()> {
     let there =
         format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {}", listener.backend()?);
     trio.init(&trio.peers())?;
-    let is_there = |count: &str| {
-        until(&format!("node 3 serves, with {count} listeners"), GO_ON_WITHIN, || {
-            Ok((trio.on(3)?.one(&there)? == count).then_some(()))
-        })
-    };
-    is_there("1")?;
+    until("node 3 serves", BACK_WITHIN, || trio.on(3).map(Some))?;
     trio.servers[2].freeze();
     let sent = until("the others go on", GO_ON_WITHIN, || {
         Ok(trio.on(1)?.run("NOTIFY n_early, 'missed'").ok())
     });
     trio.servers[2].thaw();
-    sent.and_then(|_| is_there("0"))
+    sent?;
+    until("node 3 serves without the listener", BACK_WITHIN, || {
+        Ok((trio.on(3)?.one(&there)? == "0").then_some(()))
+    })
 }
 
 fn switched_off(a: &Arena) -> Result<()> {

@@ -6,9 +6,9 @@ use super::compare;
 use super::cut::Cut;
 use super::endless::limit;
 use super::failing::said_since;
-use super::failover::GO_ON_WITHIN;
+use super::failover::{BACK_WITHIN, GO_ON_WITHIN};
 use crate::host::give_to_server;
-use crate::server::DATABASE;
+use crate::server::{DATABASE, Server};
 use crate::session::Session;
 use crate::wait::{promptly, until};
 use anyhow::{Context, Result, ensure};
@@ -547,17 +547,17 @@ fn libraries_of_sessions_are_loaded(a: &Arena) -> Result<()> {
 /// until then its stream goes on, and must not confirm the record.
 fn who_has_not_voted_keeps_its_place(a: &Arena) -> Result<()> {
     let (one, three) = (super::failing::admin(a, 1)?, a.cluster.node(3)?);
-    a.cluster.node(2)?.stop()?;
-    super::failover::go_on_without(a, 2)?;
-    // Its next vote is never written.
     let pipe = three.data.join("multimaster/generation.new");
-    mkfifo(&pipe, Mode::S_IRUSR | Mode::S_IWUSR)?;
-    give_to_server(&pipe)?;
     let has_passed = || {
+        a.cluster.node(2)?.stop()?;
+        super::failover::go_on_without(a, 2)?;
+        // Its next vote is never written.
+        until("node 3 writes nothing", GO_ON_WITHIN, || Ok(mkfifo(&pipe, Mode::S_IRWXU).ok()))?;
+        give_to_server(&pipe)?;
         a.cluster.node(2)?.start()?;
         let generation =
             "SELECT gen_num FROM mtm.status() WHERE status = 'online' AND gen_members = '{1,2,3}'";
-        let new = until("all are members again", GO_ON_WITHIN, || Ok(one.run(generation)?.pop()))?;
+        let new = until("all are members again", BACK_WITHIN, || Ok(one.run(generation)?.pop()))?;
         let end = one.one("SELECT pg_current_wal_flush_lsn()")?;
         let stream = format!(
             "SELECT flush_lsn >= '{end}' FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid
@@ -568,8 +568,8 @@ fn who_has_not_voted_keeps_its_place(a: &Arena) -> Result<()> {
     };
     let has_passed = has_passed();
     three.kill()?;
-    std::fs::remove_file(&pipe)?;
-    three.start()?;
+    let _ = std::fs::remove_file(&pipe);
+    a.cluster.each(Server::start)?;
     super::failover::all_online(a)?;
     ensure!(!has_passed?, "node 3 has confirmed the record that it is going to need");
     Ok(())

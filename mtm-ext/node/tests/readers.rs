@@ -142,25 +142,6 @@ fn what_recovery_has_brought_is_settled_before_readers_are_answered() {
     assert_eq!(three.node().recovered_into(), GenNum(3), "older snapshots lack something");
 }
 
-/// It may be committed already, and the node would serve without it.
-#[test]
-fn what_the_donor_holds_makes_way_for_nothing() {
-    let gid = Gid { origin: node(2), xid: Xid(4), generation: GenNum(2) };
-    let mut three = Host::new(3);
-    three.elect(2, NodeSet::first(2), NodeSet::first(2));
-    three.elect(3, NodeSet::first(3), NodeSet::only(node(1)));
-    for gid in [gid, Gid { xid: Xid(5), ..gid }] {
-        three.feed(Input::DonorHolds { num: GenNum(3), gid, accepted_abort: false });
-    }
-    three.feed(Input::DonorHoldsNoMore(GenNum(3)));
-    three.feed(Input::RecoveryDone(gid));
-    assert!(!three.feed(Input::Drop(gid)).contains(&Effect::DropPrepared(gid)));
-    // The others go on without this node, which cannot follow while the second one waits to be installed.
-    three.elect(4, NodeSet::first(2), NodeSet::first(2));
-    assert_eq!(three.core.membership().current().generation.num, GenNum(3));
-    assert!(three.feed(Input::Drop(gid)).contains(&Effect::DropPrepared(gid)));
-}
-
 #[test]
 fn a_commit_is_acknowledged_when_no_reader_misses_it() {
     let mut one = Host::new(1);

@@ -178,6 +178,14 @@ fn skipped_numbers_are_forgotten() {
     }
 }
 
+/// What a donor has named may still be in the way later. A recovery that may not drop it never ends.
+#[test]
+fn what_a_donor_has_held_makes_way() {
+    for seed in [71_017_181, 71_041_395, 71_050_995] {
+        assert_eq!(run(&Plan::new(seed, Shape::Nodes(5)), false).violation, None, "seed {seed}");
+    }
+}
+
 /// Either of two data nodes goes on with the referee when the other one is gone, not only the
 /// lower one.
 #[test]

@@ -79,7 +79,7 @@ pub enum Input {
         /// The transaction.
         gid: Gid,
     },
-    /// While recovering: this undecided transaction conflicts with a replayed one. Not heeded if the donor holds it.
+    /// While recovering: this undecided transaction conflicts with a replayed one.
     Drop(Gid),
     /// While recovering: as of its ParallelSafe the donor held this transaction undecided.
     DonorHolds {

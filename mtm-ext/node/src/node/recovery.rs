@@ -126,15 +126,12 @@ impl Node<'_> {
 
     /// Rolls back an undecided transaction without any outcome: from here on this node lacks it.
     pub(super) fn drop_undecided(&mut self, gid: Gid, out: &mut Outbox<Effect>) {
-        let num = self.core.membership.current().generation.num;
-        let may_go = |entry: &Entry| {
-            // This node goes online with all that its donor holds, or not at all. What waits for it must end then, or the
-            // next generation could not begin.
-            let is_needed =
-                entry.donors_word.is_some_and(|word| word.num == num) && !self.switch_waits();
-            matches!(entry.role, Role::Peer(peer) if peer.is_undecided()) && !is_needed
-        };
-        if self.core.membership.may_recover() && self.table.get(&gid).is_some_and(may_go) {
+        let undecided = self.core.membership.may_recover()
+            && matches!(
+                self.table.get_mut(&gid),
+                Some(Entry { role: Role::Peer(peer), .. }) if peer.is_undecided()
+            );
+        if undecided {
             self.lose(&gid);
             self.begin_recovery_work();
             out.push(Effect::DropPrepared(gid));

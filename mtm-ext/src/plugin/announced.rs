@@ -217,7 +217,10 @@ unsafe fn replay(
             // Rolled back; or committed, and then this peer has prepared it long ago: as long as
             // there is one generation, nothing commits without every member's durable PREPARE.
             // So a stream that begins again never brings a finished transaction twice.
-            stream::drop_early(ctx, xid.into_inner());
+            // But a leader whose follower has ended goes on alone, with what was sent of it.
+            if !is_in_progress(xid.into_inner()) {
+                stream::drop_early(ctx, xid.into_inner());
+            }
             send_unavailable(ctx, gid, Lsn(lsn));
         } else if !followers.is_empty() {
             group::replay(ctx, announced.xid, gid, Lsn(lsn), followers);

@@ -4,18 +4,20 @@
 use super::arena::Arena;
 use super::checks;
 use super::stream_reader::{Event, Said, Slot, hex};
+use crate::cluster::Kind;
 use crate::host::major;
 use crate::server::DATABASE;
 use crate::wait::until;
 use anyhow::{Result, ensure};
-use mtm_core::{GenNum, Gid, Xid};
-use mtm_logrep::announcement::{CLOSED_PREFIX, MARKER_PREFIX, OPEN_PREFIX};
+use mtm_core::{GenNum, Gid, LocalXid, Xid};
+use mtm_logrep::announcement::{Announcement, CLOSED_PREFIX, MARKER_PREFIX, OPEN_PREFIX, PREFIX};
 use mtm_logrep::journal::{Forgotten, Open, ParallelSafe, gid_bytes};
 use std::time::Duration;
 
 checks!("stream":
     marks_of_all_origins,
     marks_without_an_announcement,
+    a_leader_keeps_what_was_sent_of_it,
     replays_of_all_origins,
     replays_with_schema_changes,
     values_stored_out_of_line,
@@ -121,6 +123,39 @@ fn marks_without_an_announcement(a: &Arena) -> Result<()> {
     ensure!(who(&all, Said::Mark) == [(1, number)], "{all:?}");
     ensure!(all.len() > 2, "nothing went out early: {all:?}");
     a.expect("SELECT count(*) FROM st_late", "5000")
+}
+
+/// Its group is over when that is read, since a follower has ended. It goes on alone, and its first rows do not come again.
+/// On a node without peers, who would believe these announcements.
+fn a_leader_keeps_what_was_sent_of_it(a: &Arena) -> Result<()> {
+    let own = Arena::new(a.cluster.beside("leader", Kind::Multimaster, 1, &[])?);
+    own.run(1, "CREATE TABLE st_led(id int PRIMARY KEY)")?;
+    let slot = Slot::new(&own, 1, "led")?;
+    let leader = own.cluster.node(1)?.connect_as(DATABASE, "mtm_admin")?;
+    leader.run("BEGIN; INSERT INTO st_led SELECT generate_series(1, 2000)")?;
+    let xid = LocalXid(leader.one("SELECT pg_current_xact_id()")?.parse()?);
+    let ended: u32 = own.ask(1, "SELECT pg_current_xact_id()::xid")?.parse()?;
+    let (mut group, mut alone) = (Vec::new(), Vec::new());
+    Announcement::encode_with_followers(
+        &"MTM-1-900-1".parse()?,
+        xid,
+        [ended].into_iter(),
+        &mut group,
+    );
+    Announcement::encode(&"MTM-1-901-1".parse()?, xid, [].into_iter(), &mut alone);
+    for record in [group, alone] {
+        leader.run(&format!("{}; DEALLOCATE emit", as_a_node(false, PREFIX, &hex(&record))))?;
+    }
+    let all = slot.peek("mode normal")?;
+    drop((slot, leader));
+    own.cluster.destroy()?;
+    ensure!(
+        all.first().is_some_and(|first| first.gid.is_none()),
+        "nothing went out early: {all:?}"
+    );
+    ensure!(who(&all, Said::Over) == [(1, 900)] && of(&all, Said::TakenBack).is_empty(), "{all:?}");
+    ensure!(all.last().is_some_and(|last| last.who() == (1, 901)), "{all:?}");
+    Ok(())
 }
 
 fn replays_of_all_origins(a: &Arena) -> Result<()> {

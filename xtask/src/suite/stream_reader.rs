@@ -32,6 +32,8 @@ pub(super) enum Said {
     Syncpoint([u64; 16]),
     /// An announced transaction that is over by now.
     Over,
+    /// What was sent of a transaction in progress is taken back.
+    TakenBack,
     /// Something of a transaction in progress, or a refusal.
     Other,
 }
@@ -287,7 +289,8 @@ fn take(message: StreamMessage<'_>, pieces: &mut Event, events: &mut Vec<Event>)
         M::EarlyDone { gid, lsn, .. } | M::Unshippable { gid, lsn, .. } => {
             (Said::Other, Some(gid), lsn)
         }
-        M::Early { .. } | M::EarlyAbort { .. } | M::Place { .. } => (Said::Other, None, zero),
+        M::EarlyAbort { .. } => (Said::TakenBack, None, zero),
+        M::Early { .. } | M::Place { .. } => (Said::Other, None, zero),
     };
     let carries = matches!(
         said,

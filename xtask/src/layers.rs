@@ -48,7 +48,7 @@ pub enum Layer {
 }
 
 /// The groups of cluster checks that depend most on what differs between major versions.
-const ON_NEWEST: [&str; 35] = [
+const ON_NEWEST: [&str; 36] = [
     "receiver_terminated_within",
     "last_values::",
     "commit::",
@@ -83,6 +83,7 @@ const ON_NEWEST: [&str; 35] = [
     "dependency_waits::",
     "exclusions::",
     "large_stream::schema",
+    "large_stream::anothers_schema",
     "stored_together",
 ];
 

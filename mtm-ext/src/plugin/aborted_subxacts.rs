@@ -1,4 +1,5 @@
-//! Aborted subtransactions: what one did to the catalogs is forgotten while its transaction goes on.
+//! Aborted subtransactions: what one did to the catalogs is forgotten while its transaction goes on, and what
+//! others did is not.
 //!
 //! PostgreSQL notes for each row of a catalog which command of a transaction changed it, and keeps
 //! these notes when the subtransaction that did so is rolled back. Whoever sends a transaction
@@ -7,9 +8,12 @@
 //! at this place for ever.
 //!
 //! Minor releases that forget by themselves (15.20 and 17.12 do) are left alone.
+//!
+//! And when PostgreSQL finds a subtransaction rolled back while it sends a part, it throws the rest of that part away:
+//! also the news that others have changed the catalogs. A table that they have made would never be found.
 
 use super::Context;
-use crate::pg::reorder_buffer;
+use crate::pg::{compat, reorder_buffer};
 use core::cell::Cell;
 use core::mem::MaybeUninit;
 use pgrx::pg_sys;
@@ -35,9 +39,9 @@ thread_local! {
     static CORE: Cell<Option<Decode>> = const { Cell::new(None) };
 }
 
-/// From here on this process forgets.
+/// From here on this process mends both.
 pub fn begin() {
-    if CORE.get().is_some() || reorder_buffer::server_forgets() {
+    if CORE.get().is_some() {
         return;
     }
     // SAFETY: this process' copy of a table that has an element for every number; since version 15
@@ -55,18 +59,62 @@ unsafe extern "C-unwind" fn decode(ctx: Context, buffer: *mut pg_sys::XLogRecord
     unsafe {
         let record = (*(*ctx).reader).record;
         let info = (*record).header.xl_info;
+        let mut behind = None;
         if u32::from(info) & pg_sys::XLOG_XACT_OPMASK == pg_sys::XLOG_XACT_ABORT {
             let mut parsed = MaybeUninit::<pg_sys::xl_xact_parsed_abort>::zeroed();
             server::ParseAbortRecord(info, (*record).main_data.cast(), parsed.as_mut_ptr());
             let parsed = parsed.assume_init_ref();
-            for at in 0..parsed.nsubxacts as usize {
-                forget((*ctx).reorder, *parsed.subxacts.add(at));
+            let parts = (0..parsed.nsubxacts as usize).map(|at| *parsed.subxacts.add(at));
+            for xid in parts.chain([(*record).header.xl_xid]) {
+                behind = behind.or(cut_short((*ctx).reorder, xid));
+                if !reorder_buffer::server_forgets() {
+                    forget((*ctx).reorder, xid);
+                }
             }
-            forget((*ctx).reorder, (*record).header.xl_xid);
         }
         if let Some(core) = CORE.get() {
             core(ctx, buffer);
         }
+        if let Some(xid) = behind {
+            catch_up(ctx, xid, (*(*ctx).reader).ReadRecPtr);
+        }
+    }
+}
+
+/// The transaction of a subtransaction, if a part of it was thrown away for that.
+///
+/// # Safety
+/// `reorder` is live.
+unsafe fn cut_short(
+    reorder: *mut pg_sys::ReorderBuffer,
+    xid: pg_sys::TransactionId,
+) -> Option<pg_sys::TransactionId> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let txn = reorder_buffer::numbered(reorder, xid)?;
+        let top = Some((*txn).toptxn).filter(|top| !top.is_null())?;
+        let is_cut =
+            reorder_buffer::is_streamed(top) && reorder_buffer::was_aborted_concurrently(txn);
+        is_cut.then_some((*top).xid)
+    }
+}
+
+/// What the transaction changes from `lsn` on is read with the catalogs as they are there, unless it has ended.
+///
+/// # Safety
+/// Between two records, in a context that has sent a part.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn catch_up(ctx: Context, xid: pg_sys::TransactionId, lsn: u64) {
+    // SAFETY: parts are sent by a consistent builder only. As it does at a commit that has changed catalogs: the change
+    // has a reference to the snapshot, which it gives back. Caches may have been filled under the old one.
+    unsafe {
+        if reorder_buffer::numbered((*ctx).reorder, xid).is_none() {
+            return;
+        }
+        pg_sys::InvalidateSystemCaches();
+        let snapshot = compat::decoding_snapshot((*ctx).snapshot_builder);
+        (*snapshot).active_count += 1;
+        pg_sys::ReorderBufferAddSnapshot((*ctx).reorder, xid, lsn, snapshot);
     }
 }
 

@@ -17,6 +17,7 @@ checks!("large_stream":
     names_rolled_back_in_the_middle,
     schema_changes_rolled_back_in_the_middle,
     schema_changes_read_late,
+    anothers_schema_change_beside_a_rollback,
     exception_blocks,
     rows_that_cannot_be_shipped,
     stored_out_of_line,
@@ -178,6 +179,22 @@ fn schema_changes_read_late(a: &Arena) -> Result<()> {
     })?;
     a.expect("SELECT v, count(*) FROM ls_late GROUP BY v ORDER BY v", "a,40000;b,40000;c,40000")?;
     a.same("SELECT count(*), sum(hashtext(t::text)) FROM ls_late t").map(drop)
+}
+
+/// A part that is rolled back by the time it is read is thrown away, with all that was noted for it.
+fn anothers_schema_change_beside_a_rollback(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE ls_tried(id int PRIMARY KEY, v text)")?;
+    let session = a.on(2)?;
+    session.run("BEGIN; SAVEPOINT s; INSERT INTO ls_tried VALUES (0, 'first')")?;
+    a.run(1, "CREATE TABLE ls_since(id int PRIMARY KEY)")?;
+    let late = Cut::readers(a, 2)?;
+    session.run(
+        "INSERT INTO ls_tried SELECT g, 'a' FROM generate_series(1, 40000) g;
+         ROLLBACK TO s; INSERT INTO ls_since VALUES (1)",
+    )?;
+    late.heal()?;
+    session.run("COMMIT")?;
+    a.expect("SELECT count(*), (SELECT count(*) FROM ls_tried) FROM ls_since", "1,0")
 }
 
 fn exception_blocks(a: &Arena) -> Result<()> {

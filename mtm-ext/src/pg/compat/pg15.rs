@@ -392,3 +392,19 @@ pub unsafe fn invalidate_slot(slot: *mut pg_sys::ReplicationSlot, _is_idle: bool
 /// The sets that together have all columns which a table's indexes use.
 pub const INDEXED_COLUMNS: [pg_sys::IndexAttrBitmapKind::Type; 1] =
     [pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_ALL];
+
+/// How the catalogs are at the record that is being decoded. Without a guard.
+///
+/// # Safety
+/// The builder is consistent.
+pub unsafe fn decoding_snapshot(builder: *mut pg_sys::SnapBuild) -> pg_sys::Snapshot {
+    unsafe extern "C-unwind" {
+        /// `replication/snapbuild.h`.
+        fn SnapBuildGetOrBuildSnapshot(
+            builder: *mut pg_sys::SnapBuild,
+            xid: pg_sys::TransactionId,
+        ) -> pg_sys::Snapshot;
+    }
+    // SAFETY: the caller's promise.
+    unsafe { SnapBuildGetOrBuildSnapshot(builder, pg_sys::InvalidTransactionId) }
+}

@@ -425,3 +425,16 @@ pub const INDEXED_COLUMNS: [pg_sys::IndexAttrBitmapKind::Type; 2] = [
     pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_HOT_BLOCKING,
     pg_sys::IndexAttrBitmapKind::INDEX_ATTR_BITMAP_SUMMARIZED,
 ];
+
+/// How the catalogs are at the record that is being decoded. Without a guard.
+///
+/// # Safety
+/// The builder is consistent.
+pub unsafe fn decoding_snapshot(builder: *mut pg_sys::SnapBuild) -> pg_sys::Snapshot {
+    unsafe extern "C-unwind" {
+        /// `replication/snapbuild.h`.
+        fn SnapBuildGetOrBuildSnapshot(builder: *mut pg_sys::SnapBuild) -> pg_sys::Snapshot;
+    }
+    // SAFETY: the caller's promise.
+    unsafe { SnapBuildGetOrBuildSnapshot(builder) }
+}

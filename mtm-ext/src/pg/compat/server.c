@@ -48,6 +48,7 @@
 #include "replication/decode.h"
 #include "replication/logicalworker.h"
 #include "replication/message.h"
+#include "replication/snapbuild.h"
 #include "replication/walsender_private.h"
 #include "storage/latch.h"
 #include "storage/lmgr.h"

@@ -13,7 +13,8 @@ use crate::{ddl, machine, sequences, user_two_phase};
 use mtm_core::{GenNum, Gid, Lsn};
 use mtm_generations::{Input as Generation, StatusInGeneration};
 use mtm_logrep::journal::Installed;
-use mtm_node::{Effect, Input};
+use mtm_node::{Effect, Input, Node, Role};
+use mtm_paxos::commit::ParticipantState;
 
 impl Replay {
     pub(super) fn parallel_safe(&mut self, num: GenNum, held: &[(Gid, bool)]) -> bool {
@@ -48,6 +49,19 @@ impl Replay {
             if ddl::has_session() || !self.hold_too(num, part) {
                 return false;
             }
+        }
+        // One may have been dropped to make way for another. Without it this node could lack a commit.
+        let lacked = machine::look(|node| held.iter().find(|(gid, _)| lacks(node, gid))).flatten();
+        if let Some((gid, _)) = lacked {
+            let why = format!(
+                "recovery waits until it holds transaction {gid}, as node {} does",
+                self.donor
+            );
+            if self.complained != why {
+                pgrx::log!("multimaster: {why}");
+                self.complained = why;
+            }
+            return false;
         }
         machine::generation(Generation::Recovered(num));
         pgrx::log!("multimaster: recovered from node {} for generation {num}", self.donor);
@@ -101,5 +115,14 @@ impl Replay {
         }
         LogRecord::Installed(Installed { gid: *gid, accepted_abort }).write_durably();
         machine::feed(Input::RecoveryDone(*gid));
+    }
+}
+
+/// Whether the machine neither holds the transaction nor knows that it has ended.
+fn lacks(node: &Node<'_>, gid: &Gid) -> bool {
+    match node.transaction(gid).map(|entry| entry.role) {
+        Some(Role::Peer(peer)) => peer.state() == ParticipantState::Unknown,
+        Some(Role::Own(_)) => false,
+        None => gid.xid >= node.forgotten()[gid.origin.index()],
     }
 }

@@ -140,13 +140,17 @@ fn refuse_twin(config: &config::Config, connstr: &str) {
 /// A crash leaves nobody to take back what was begun.
 pub(super) fn refuse_unfinished(joining: &Joining) {
     if joining.since == config::UNFINISHED {
-        let node = joining.node;
-        refuse(
-            format!("mtm.add_node() has not come to its end for node {node}"),
-            "",
-            &format!("If it does not run any more, run mtm.drop_node({node}) and begin again."),
-        );
+        unfinished(joining.node);
     }
+}
+
+/// The ERROR for that.
+pub(super) fn unfinished(node: NodeId) -> ! {
+    refuse(
+        format!("mtm.add_node() has not come to its end for node {node}"),
+        "",
+        &format!("If it does not run any more, run mtm.drop_node({node}) and begin again."),
+    )
 }
 
 /// Nodes are added one after the other: a copy knows only those that were there when it was taken. The one

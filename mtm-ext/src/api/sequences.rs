@@ -1,5 +1,6 @@
 //! `mtm.alter_sequences`: every node gets its share of every sequence, behind what any has used.
 
+use super::members::Member;
 use super::{require_preload, require_superuser};
 use crate::pg::conn::{Conn, ConnError, Rows};
 use crate::pg::encoding::{SqlText, as_utf8};
@@ -42,8 +43,8 @@ fn alter_sequences() -> bool {
     true
 }
 
-/// Gives every node its share of every sequence, behind what any has used.
-pub fn share_anew() {
+/// Gives every node its share of every sequence, behind what any has used. Returns how far that was.
+pub fn share_anew() -> Floors {
     let start = proc::now();
     let altered = loop {
         match alter_all() {
@@ -57,14 +58,27 @@ pub fn share_anew() {
             altered => break altered,
         }
     };
-    if let Err((node, error)) = altered {
+    altered.unwrap_or_else(|(node, error)| {
+        let hint = match &error {
+            ConnError::Server { sqlstate, .. } if sqlstate == LOCKED => {
+                "Run it again when the transactions have ended that use or create sequences there."
+            }
+            _ => "Run mtm.alter_sequences() again when all nodes are online.",
+        };
         report::error(
             PgSqlErrorCode::ERRCODE_CONNECTION_FAILURE,
             format!("could not adjust the sequences of node {node}: {error}"),
             "",
-            "Run mtm.alter_sequences() again when all nodes are online.",
-        );
-    }
+            hint,
+        )
+    })
+}
+
+/// Whether all sequences of this server are shared by that stride.
+pub fn are_shared(server: &mut Member, stride: u8) -> bool {
+    const OTHER: &str = "SELECT 1 FROM mtm.sequence_definitions JOIN pg_catalog.pg_class c ON c.oid = sequence \
+         WHERE relkind = 'S' AND relpersistence = 'p' AND stride <> $1::pg_catalog.int4 LIMIT 1";
+    server.ask(OTHER, &[&stride.to_string()]).is_none()
 }
 
 /// `lock_not_available`.
@@ -77,8 +91,14 @@ type Failure = (NodeId, ConnError);
 type Conns = Vec<(NodeId, Conn)>;
 
 /// All sequences of all nodes stand still from the first to the last of these steps.
-fn alter_all() -> Result<(), Failure> {
+fn alter_all() -> Result<Floors, Failure> {
+    // A sequence that is being created is seen by nobody else, and has its old share. Its row here shows that.
+    const AWAIT_NEW: &str = "LOCK mtm.sequence_definitions IN SHARE ROW EXCLUSIVE MODE";
     let mut conns = connect_each(shmem::header().configured_nodes())?;
+    begin(&mut conns)?;
+    for (node, conn) in &mut conns {
+        conn.query(AWAIT_NEW, &[]).map_err(|error| (*node, error))?;
+    }
     let floors = Floors::of(&mut conns)?;
     for (node, conn) in &mut conns {
         floors.adjust(conn).map_err(|error| (*node, error))?;
@@ -92,7 +112,7 @@ fn alter_all() -> Result<(), Failure> {
             Ok(_) => {}
         }
     }
-    Ok(())
+    Ok(floors)
 }
 
 /// No sequence of any node was ahead of the others' a moment ago. From here on none is far ahead without their
@@ -117,6 +137,7 @@ fn note_told() {
 /// With the node that failed.
 pub fn catch_up(me: NodeId, nodes: NodeSet) -> Result<(), Failure> {
     let mut conns = connect_each(nodes)?;
+    begin(&mut conns)?;
     let floors = Floors::of(&mut conns)?;
     for (_, conn) in conns.iter_mut().filter(|(node, _)| *node == me) {
         floors.adjust(conn).map_err(|error| (me, error))?;
@@ -130,21 +151,13 @@ pub fn catch_up(me: NodeId, nodes: NodeSet) -> Result<(), Failure> {
 /// # Errors
 /// With the place of the one that failed.
 pub fn level(conns: &mut [&mut Conn]) -> Result<(), (usize, ConnError)> {
-    const ADVANCE: &str = "SELECT pg_catalog.count(pg_catalog.setval(seqrelid, last, true)) \
-         FROM ROWS FROM (pg_catalog.unnest($1::pg_catalog.text[]), \
-           pg_catalog.unnest($2::pg_catalog.int8[]), pg_catalog.unnest($3::pg_catalog.int8[])) \
-           AS f(name, least, most) \
-         JOIN pg_catalog.pg_sequence ON seqrelid = name::pg_catalog.regclass \
-         CROSS JOIN LATERAL (SELECT CASE WHEN seqincrement > 0 THEN most ELSE least END AS last) AS l \
-         LEFT JOIN mtm.sequence_floors() AS own ON own.name = f.name \
-         WHERE last BETWEEN seqmin AND seqmax AND own.used IS DISTINCT FROM last";
     let mut floors = BTreeMap::new();
     for (i, conn) in conns.iter_mut().enumerate() {
         note(conn.query(FLOORS, &[]).map_err(|error| (i, error))?, &mut floors);
     }
-    let Floors([names, least, most]) = Floors::new(&floors);
+    let floors = Floors::new(&floors);
     for (i, conn) in conns.iter_mut().enumerate() {
-        conn.query(ADVANCE, &[&names, &least, &most]).map_err(|error| (i, error))?;
+        floors.advance(conn).map_err(|error| (i, error))?;
     }
     Ok(())
 }
@@ -158,6 +171,16 @@ fn connect_each(nodes: NodeSet) -> Result<Conns, Failure> {
     nodes.iter().map(connect).collect()
 }
 
+fn begin(conns: &mut Conns) -> Result<(), Failure> {
+    for (node, conn) in conns {
+        let at = |error| (*node, error);
+        conn.query("SET client_min_messages = error; SET lock_timeout = '500ms'", &[])
+            .map_err(at)?;
+        conn.query("BEGIN", &[]).map_err(at)?;
+    }
+    Ok(())
+}
+
 fn commit(conns: &mut Conns) -> Result<(), Failure> {
     for (node, conn) in conns {
         conn.query("COMMIT", &[]).map_err(|error| (*node, error))?;
@@ -166,18 +189,15 @@ fn commit(conns: &mut Conns) -> Result<(), Failure> {
 }
 
 /// How far sequences have been used, as arrays: names, least and greatest values.
-struct Floors([String; 3]);
+#[derive(Debug)]
+pub struct Floors([String; 3]);
 
 impl Floors {
-    /// Begins a transaction on each node, in which its sequences stand still.
+    /// The sequences of each node stand still until its transaction ends.
     fn of(conns: &mut Conns) -> Result<Self, Failure> {
         let mut floors: BTreeMap<String, (i64, i64)> = BTreeMap::new();
         for (node, conn) in conns {
-            let at = |error| (*node, error);
-            conn.query("SET client_min_messages = error; SET lock_timeout = '500ms'", &[])
-                .map_err(at)?;
-            conn.query("BEGIN", &[]).map_err(at)?;
-            note(conn.query(FLOORS, &[]).map_err(at)?, &mut floors);
+            note(conn.query(FLOORS, &[]).map_err(|error| (*node, error))?, &mut floors);
         }
         Ok(Self::new(&floors))
     }
@@ -188,6 +208,24 @@ impl Floors {
             array(floors.values().map(|floor| floor.0.to_string())),
             array(floors.values().map(|floor| floor.1.to_string())),
         ])
+    }
+
+    /// Lets the sequences of a server that is no node go on behind these.
+    ///
+    /// # Errors
+    /// The server's.
+    pub fn advance(&self, conn: &mut Conn) -> Result<(), ConnError> {
+        const ADVANCE: &str = "SELECT pg_catalog.count(pg_catalog.setval(seqrelid, last, true)) \
+             FROM ROWS FROM (pg_catalog.unnest($1::pg_catalog.text[]), \
+               pg_catalog.unnest($2::pg_catalog.int8[]), pg_catalog.unnest($3::pg_catalog.int8[])) \
+               AS f(name, least, most) \
+             JOIN pg_catalog.pg_sequence ON seqrelid = pg_catalog.to_regclass(name) \
+             CROSS JOIN LATERAL (SELECT CASE WHEN seqincrement > 0 THEN most ELSE least END AS last) AS l \
+             LEFT JOIN mtm.sequence_floors() AS own ON own.name = f.name \
+             WHERE last BETWEEN seqmin AND seqmax \
+               AND (CASE WHEN seqincrement > 0 THEN own.used >= last ELSE own.used <= last END) IS NOT TRUE";
+        let [names, least, most] = &self.0;
+        conn.query(ADVANCE, &[names, least, most]).map(drop)
     }
 
     fn adjust(&self, conn: &mut Conn) -> Result<(), ConnError> {

@@ -139,7 +139,13 @@ fn promote_standby(node_id: i32, conninfo: &str) -> i32 {
         super::drop_node::take_out(me, lost);
     }
     // It needs a share of its own, and the lost one could not be told.
-    super::sequences::share_anew();
+    let floors = super::sequences::share_anew();
+    // That share was a part of the others'. A base backup is taken after this, and knows how far they had come.
+    if new.ask(COPIED, &[]).is_some() {
+        // These may have the sequences locked.
+        new.run("CALL mtm.give_up_prepared()", &[]);
+        floors.advance(&mut new.conn).unwrap_or_else(|error| members::failed(node, &error));
+    }
     let config = members::config();
     let mut all = members::connect_all(&config, config.set().without(node));
     join_node::make_node(&mut new, &mut all, &config, None);

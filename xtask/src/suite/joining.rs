@@ -11,7 +11,7 @@ use crate::cluster::Kind;
 use crate::host::{as_server, give_to_server};
 use crate::server::{DATABASE, Server, said_by};
 use crate::session::{Session, SqlError};
-use crate::wait::until;
+use crate::wait::{promptly, until};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,7 @@ checks!("joining":
     wrong_steps_are_refused,
     who_replaces_looks_before_it_drops,
     numbers_come_back,
+    none_joins_before_sequences_are_shared,
     grows_from_one_node,
     copied_before_commits_are_durable,
     a_copy_pulls_nothing_by_a_subscription,
@@ -630,4 +631,35 @@ fn two_are_dropped_in_a_row(a: &Arena) -> Result<()> {
     dropped?;
     ensure!(left? == "{1,2}", "others are left");
     Ok(())
+}
+
+/// A sequence that is being created has the old share of its node, which includes the new one's values.
+fn none_joins_before_sequences_are_shared(a: &Arena) -> Result<()> {
+    let own = own_cluster(a, "shares")?;
+    let (creator, adder, watcher) = (own.on(1)?, admin(&own, 1)?, admin(&own, 1)?);
+    creator.run("BEGIN; CREATE SEQUENCE j_late")?;
+    let server = Server::new(4, &own.cluster.dir.join("node4"), free_port(&own)?);
+    let end_adder = format!(
+        "SELECT pg_terminate_backend({}) FROM pg_locks
+          WHERE relation = 'mtm.sequence_definitions'::regclass AND NOT granted",
+        adder.backend()?
+    );
+    let (added, waited) = Arena::both(
+        || adder.run(&format!("SELECT mtm.add_node('{}')", server.conninfo())),
+        || {
+            promptly("it waits for the sequence", GO_ON_WITHIN, || {
+                Ok(watcher.run(&end_adder)?.pop())
+            })
+        },
+    );
+    ensure!(added.is_err(), "a node was added meanwhile");
+    waited?;
+    creator.run("COMMIT")?;
+    let end = base_backup(own.cluster.node(1)?, &server)?;
+    server.start()?;
+    let said = refusal(&own, 1, &format!("SELECT mtm.join_node(4, '{end}')"));
+    server.discard()?;
+    let said = said?;
+    ensure!(said.contains("has not come to its end"), "{said}");
+    own.cluster.destroy()
 }

@@ -62,6 +62,12 @@ fn takes_its_nodes_place(a: &Arena) -> Result<()> {
     let is_told = says.starts_with("ok,this server is a hot standby of node 3,");
     ensure!(is_told && says.contains("mtm.promote_standby(3"), "{says}");
 
+    // Node 3 knows nothing of these values, and some are in the share of who takes its place.
+    own.run(1, "CREATE SEQUENCE j_drawn")?;
+    let drawer = own.on(1)?;
+    drawer.run("SET multimaster.monotonic_sequences = off")?;
+    let drawn = drawer.one("SELECT max(nextval('j_drawn')) FROM generate_series(1, 100)")?;
+
     let all = Plan::new("j_rows", &[1, 2, 3]);
     let (report, ()) = under_load(&own, &all, |load| {
         load.goes_on(&[1, 2, 3], 50, GO_ON_WITHIN)?;
@@ -115,6 +121,8 @@ fn takes_its_nodes_place(a: &Arena) -> Result<()> {
     all_online(&own)?;
     equal(&own)?;
     report.witness.check(&own, "j_more")?;
+    let next: i64 = own.ask(own.ids()[2], "SELECT nextval('j_drawn')")?.parse()?;
+    ensure!(next > drawn.parse()?, "it gives {next}, and node 1 has come to {drawn}");
     // It is a node like any other.
     own.cluster.node(1)?.kill()?;
     until("the others go on", GO_ON_WITHIN, || {

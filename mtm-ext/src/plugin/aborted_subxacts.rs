@@ -66,7 +66,7 @@ unsafe extern "C-unwind" fn decode(ctx: Context, buffer: *mut pg_sys::XLogRecord
             let parsed = parsed.assume_init_ref();
             let parts = (0..parsed.nsubxacts as usize).map(|at| *parsed.subxacts.add(at));
             for xid in parts.chain([(*record).header.xl_xid]) {
-                behind = behind.or(cut_short((*ctx).reorder, xid));
+                behind = behind.or_else(|| cut_short((*ctx).reorder, xid));
                 if !reorder_buffer::server_forgets() {
                     forget((*ctx).reorder, xid);
                 }

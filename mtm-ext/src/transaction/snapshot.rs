@@ -238,8 +238,12 @@ pub(super) unsafe fn before_utility(statement: *const pg_sys::Node) {
         let reads = match (*statement).type_ {
             NodeTag::T_VariableSetStmt => {
                 let name = (*statement.cast::<pg_sys::VariableSetStmt>()).name;
-                if !name.is_null() && CStr::from_ptr(name) == c"TRANSACTION SNAPSHOT" {
-                    // One that came from another session stays what it is.
+                // One that came from another session stays what it is. Within a savepoint the statement fails, and the
+                // transaction goes on.
+                if !name.is_null()
+                    && CStr::from_ptr(name) == c"TRANSACTION SNAPSHOT"
+                    && !pg_sys::IsSubTransaction()
+                {
                     SETTLED.set(statement_hooks::transaction());
                 }
                 None
@@ -329,7 +333,7 @@ unsafe fn executed<'a>(statement: *const pg_sys::Node) -> Option<&'a pg_sys::Exe
 }
 
 /// Before a function is called. One that a driver calls without a query may be the first thing in its
-/// transaction, and write.
+/// transaction, and write. So may one in an expression of PL/pgSQL after COMMIT.
 pub(crate) fn before_function(function: pg_sys::Oid) {
     // SAFETY: variables of this process; the server holds the active snapshot.
     unsafe {
@@ -338,8 +342,9 @@ pub(crate) fn before_function(function: pg_sys::Oid) {
         }
         let (snapshot, keeps) =
             (unguarded::GetActiveSnapshot(), statement_hooks::keeps_its_snapshot());
-        if (keeps || OF_LARGE_OBJECTS.contains(&function.to_u32()))
-            && pg_sys::ActivePortal.is_null()
+        if keeps && SETTLED.get() != statement_hooks::transaction()
+            || (keeps || OF_LARGE_OBJECTS.contains(&function.to_u32()))
+                && pg_sys::ActivePortal.is_null()
         {
             before(snapshot, keeps, || Some(Reads::ALL));
         } else if (*snapshot).snapXactCompletionCount == BEGINS && may_read(function) {

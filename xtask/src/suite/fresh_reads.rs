@@ -35,6 +35,8 @@ checks!("fresh_reads":
     later_queries_of_one_snapshot,
     parents_of_foreign_keys,
     write_skew_after_copy,
+    write_skew_after_a_procedures_commit,
+    after_a_failed_import,
     snapshots_of_slots,
     rows_that_were_heard_of,
     nobody_waits_for_what_is_not_decided,
@@ -320,6 +322,54 @@ fn write_skew_after_copy(a: &Arena) -> Result<()> {
     let ends = [second.run("INSERT INTO fr_right VALUES (1); COMMIT"), first.run("COMMIT")];
     let refused: Vec<_> = ends.into_iter().filter_map(Result::err).map(|end| end.state).collect();
     ensure!(refused == ["40001"], "each has missed the other one's row; refused: {refused:?}");
+    Ok(())
+}
+
+/// An expression of PL/pgSQL passes no hook of the executor, and may take the transaction's number.
+fn write_skew_after_a_procedures_commit(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE fr_one(id int PRIMARY KEY); CREATE TABLE fr_two(id int PRIMARY KEY)")?;
+    let (first, second, gate) = (a.on(2)?, a.on(2)?, a.on(2)?);
+    gate.run("SELECT pg_advisory_lock(7001), pg_advisory_lock(7002)")?;
+    first.run("SET default_transaction_isolation = serializable")?;
+    let code = "DO $$ DECLARE x text; BEGIN COMMIT; x := pg_current_xact_id();
+                  x := pg_advisory_xact_lock(7002);
+                  PERFORM count(*) FROM fr_two; INSERT INTO fr_one VALUES (1);
+                  PERFORM pg_advisory_xact_lock(7001); END $$";
+    let other = "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT count(*) FROM fr_one;
+                 INSERT INTO fr_two VALUES (1); COMMIT";
+    let mut ends = Vec::new();
+    let end = super::row_waits::while_waits(a, 2, &first, code, || {
+        // Node 2 promises something meanwhile.
+        a.run(1, "CREATE TABLE fr_between(id int PRIMARY KEY)")?;
+        gate.run("SELECT pg_advisory_unlock(7002)")?;
+        let has_written = "SELECT EXISTS (SELECT FROM pg_locks WHERE objid = 7001 AND NOT granted)";
+        let written = super::concurrently::comes_true(a, 2, has_written);
+        ends.push(second.run(other));
+        gate.run("SELECT pg_advisory_unlock(7001)")?;
+        written
+    })?;
+    let refused = ends.into_iter().chain([end]).filter_map(Result::err).map(|end| end.state);
+    let refused: Vec<_> = refused.collect();
+    ensure!(refused == ["40001"], "each has missed the other one's row; refused: {refused:?}");
+    Ok(())
+}
+
+/// As under drivers that make a savepoint before each statement.
+fn after_a_failed_import(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE fr_import(id int PRIMARY KEY, v int); INSERT INTO fr_import VALUES (1, 0)",
+    )?;
+    let (writer, reader) = (a.on(1)?, a.on(2)?);
+    for v in 1..=ROUNDS {
+        reader.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SAVEPOINT s")?;
+        reader.refused("SET TRANSACTION SNAPSHOT '00000003-0000001B-1'")?;
+        reader.run("ROLLBACK TO s")?;
+        writer.run(&format!("UPDATE fr_import SET v = {v} WHERE id = 1"))?;
+        let found = reader.one("SELECT v FROM fr_import")?;
+        ensure!(found == v.to_string(), "found {found} after {v} had been acknowledged");
+        reader.run("COMMIT")?;
+    }
     Ok(())
 }
 

@@ -74,6 +74,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             (callbacks().committed)();
             unmark_replicable();
             statement_retry::ended(true);
+            super::held_cursors::transaction_ended(true);
             super::upserts::forget();
             sequences::transaction_ended(true);
             ddl::concurrently::transaction_ended(true);
@@ -99,6 +100,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             (callbacks().ended)();
             unmark_replicable();
             statement_retry::ended(false);
+            super::held_cursors::transaction_ended(false);
             ddl::rolled_back();
             ddl::forget_rights();
             sequences::transaction_ended(false);

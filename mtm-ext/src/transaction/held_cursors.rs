@@ -10,6 +10,8 @@ use std::ffi::CString;
 thread_local! {
     /// Their names. Some may be closed by now.
     static NAMES: RefCell<Vec<CString>> = const { RefCell::new(Vec::new()) };
+    /// Those that the running transaction has declared.
+    static NEW: RefCell<Vec<CString>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A utility statement is about to run.
@@ -28,9 +30,31 @@ pub(super) unsafe fn note(statement: *const pg_sys::Node) {
                 forget_closed(names);
                 let name = CStr::from_ptr(cursor.portalname).to_owned();
                 if !names.contains(&name) {
+                    NEW.with_borrow_mut(|new| {
+                        forget_closed(new);
+                        new.push(name.clone());
+                    });
                     names.push(name);
                 }
             });
+        }
+    }
+}
+
+/// The server takes cursors out of their transaction before the nodes vote. After a refusal they would show what was never
+/// committed.
+pub(super) fn transaction_ended(committed: bool) {
+    for name in NEW.take().into_iter().filter(|_| !committed) {
+        // SAFETY: one that belongs to no transaction has nothing but its rows, and does not run.
+        unsafe {
+            let cursor = pg_sys::GetPortalByName(name.as_ptr());
+            if cursor.as_ref().is_some_and(|one| {
+                one.createSubid == 0
+                    && one.status == pg_sys::PortalStatus::PORTAL_READY
+                    && !one.portalPinned
+            }) {
+                pg_sys::PortalDrop(cursor, false);
+            }
         }
     }
 }

@@ -12,6 +12,7 @@ checks!("statement_retries":
     the_client_gets_the_last_answer,
     what_must_not_be_done_twice,
     a_held_cursor_makes_no_noise,
+    a_held_cursor_goes_with_its_transaction,
     several_in_one_pipeline,
     closed_before_the_sync,
     prepared_by_sql_and_bound_by_a_driver,
@@ -422,4 +423,20 @@ fn prepared_by_sql_and_bound_by_a_driver(a: &Arena) -> Result<()> {
     let answer = loses(a, "str_bound", "UPDATE str_bound SET n = 10", update)?;
     ensure!(answer.as_ref().is_err_and(|error| error.state == "40001"), "{answer:?}");
     a.expect("SELECT count(*) FROM str_bound_log", "1")
+}
+
+/// It would show rows that were never committed, and have the name that the client's next try needs.
+fn a_held_cursor_goes_with_its_transaction(a: &Arena) -> Result<()> {
+    table(a, "str_gone")?;
+    let session = client(a)?;
+    session.run("DECLARE older CURSOR WITH HOLD FOR SELECT 1")?;
+    let transaction = "CLOSE ALL; DECLARE older CURSOR WITH HOLD FOR SELECT 1; COMMIT;
+                       BEGIN; UPDATE str_gone SET n = 1 WHERE id = 1;
+                       DECLARE newer CURSOR WITH HOLD FOR TABLE str_gone; COMMIT";
+    let lost = loses(a, "str_gone", "UPDATE str_gone SET n = 10", || session.run(transaction))?;
+    ensure!(lost.is_err_and(|error| error.state == "40001"), "it has not lost");
+    session.refused("DECLARE older CURSOR WITH HOLD FOR SELECT 2")?;
+    let left = session.one("SELECT string_agg(name, ' ') FROM pg_cursors")?;
+    ensure!(left == "older", "the session has these cursors: {left}");
+    Ok(())
 }

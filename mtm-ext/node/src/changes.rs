@@ -2,6 +2,7 @@
 //! (specs/adr/0112, specs/adr/0120).
 
 use mtm_core::{GenNum, MAX_NODES, NodeId, NodeSet};
+use mtm_generations::Generation;
 
 /// Numbers of nodes, and into how many classes the values of sequences are divided.
 ///
@@ -90,6 +91,14 @@ impl Numbers {
 /// the log of one that was born then. `held` is the oldest generation of which it has something prepared.
 pub fn has_finished(birth: GenNum, online_in: GenNum, held: Option<GenNum>) -> bool {
     online_in >= birth && held.is_none_or(|held| held > birth)
+}
+
+/// The nodes that a later generation may have, if these members are known to be `online` in this one. Votes do not keep a
+/// configuration: until all members have come to the one that drops a node, others can elect one of before, with that node.
+pub fn still_counted(generation: &Generation, online: NodeSet) -> NodeSet {
+    let configured = &generation.configured;
+    let is_settled = online == generation.members && online.is_majority_of(configured.nodes);
+    if is_settled { configured.nodes } else { configured.nodes.union(configured.previous) }
 }
 
 /// Whether the cluster has a way back without `node`, whatever happens next: of those who remain
@@ -206,6 +215,17 @@ mod tests {
             lost = present.iter().find(|node| *node > lost).or_else(|| present.lowest()).unwrap();
             (all, present) = (all.without(lost), present.without(lost));
         }
+    }
+
+    #[test]
+    fn a_dropped_node_counts_until_all_members_know() {
+        let configured = mtm_generations::Configuration::initial(set(&[1, 2, 3]));
+        let configured = configured.dropping(n(3)).unwrap();
+        let dropping = Generation { num: GenNum(5), members: set(&[1, 2]), configured };
+        assert_eq!(still_counted(&dropping, set(&[1])), set(&[1, 2, 3]));
+        assert_eq!(still_counted(&dropping, set(&[1, 2])), set(&[1, 2]));
+        let later = Generation { configured: configured.settled(), ..dropping };
+        assert_eq!(still_counted(&later, NodeSet::EMPTY), set(&[1, 2]));
     }
 
     #[test]

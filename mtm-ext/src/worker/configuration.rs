@@ -9,7 +9,7 @@ use crate::transaction::prepared;
 use crate::{config, machine};
 use core::cell::Cell;
 use mtm_core::{GenNum, NodeId, NodeSet};
-use mtm_node::changes::has_finished;
+use mtm_node::changes::{has_finished, still_counted};
 use std::io;
 
 /// One of so many looks is for what was left behind.
@@ -23,6 +23,8 @@ thread_local! {
 struct View {
     num: GenNum,
     configured: NodeSet,
+    /// See [`still_counted`].
+    counted: NodeSet,
     online: NodeSet,
     serves: bool,
     /// The oldest generation of which something is held here, undecided.
@@ -36,7 +38,9 @@ fn view() -> Option<View> {
         let membership = node.membership();
         let generation = membership.current().generation;
         let online = membership.members_online();
-        View { num: generation.num, configured: generation.configured.nodes, online, serves, held }
+        let (configured, counted) =
+            (generation.configured.nodes, still_counted(&generation, online));
+        View { num: generation.num, configured, counted, online, serves, held }
     })
 }
 
@@ -45,7 +49,7 @@ pub fn look(me: NodeId) {
     let header = shmem::header();
     let Some(view) = view().filter(|view| view.configured.contains(me)) else { return };
     let (nodes, joining) = (header.configured_nodes(), header.joining_set());
-    for node in nodes.difference(view.configured).difference(joining) {
+    for node in nodes.difference(view.counted).difference(joining) {
         carefully(|| {
             forget(node, true);
             pgrx::log!("multimaster: node {node} was dropped from the cluster");
@@ -101,7 +105,7 @@ fn carefully(body: impl FnOnce() + core::panic::UnwindSafe) {
 
 /// Lets go of a node that is none of the cluster's, be it that it was never made.
 pub fn forget_node(node: NodeId) {
-    if !view().is_some_and(|view| view.configured.contains(node)) {
+    if !view().is_some_and(|view| view.counted.contains(node)) {
         forget(node, shmem::header().configured_nodes().contains(node));
     }
 }

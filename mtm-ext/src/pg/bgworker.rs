@@ -389,9 +389,17 @@ pub fn handle_signals() {
         (callbacks().leave_nothing_open)();
     }
     proc::check_interrupts();
+    reload();
+}
+
+/// Reloads the configuration if that was asked for. Not within a transaction, which may be promised: some settings are
+/// looked up in the catalogs there, and a wrong value is an ERROR.
+pub fn reload() {
     // SAFETY: a sig_atomic_t flag of this process; the main loop of a worker may reload.
     unsafe {
-        if (&raw const pg_sys::ConfigReloadPending).read_volatile() != 0 {
+        if (&raw const pg_sys::ConfigReloadPending).read_volatile() != 0
+            && !pg_sys::IsTransactionState()
+        {
             (&raw mut pg_sys::ConfigReloadPending).write_volatile(0);
             pg_sys::ProcessConfigFile(pg_sys::GucContext::PGC_SIGHUP);
         }

@@ -63,6 +63,8 @@ pub fn promise(gid: &Gid, rows: &[u8], notifications: Notifications) {
     let durable = proc::now();
     FLUSH_US.set(durable.since(written));
     NOTIFICATIONS.set(notifications);
+    // The server looks at interrupts after each line that it logs, and a process that ends now restarts it.
+    xact::hold_interrupts();
     KEPT.set(Some((*gid, durable)));
 }
 
@@ -110,10 +112,12 @@ fn can_prepare(gid: Gid) -> bool {
 
 /// What this process has open is prepared, what it has committed is durable when this returns.
 pub fn leave_nothing() {
-    turn();
+    // If that does not help, only a restart keeps the promise. Its outcome needs no places.
+    xact::await_lock_places(|| {
+        turn();
+        !is_keeping() || xact::transfer_fast_path_locks()
+    });
     if let Some((gid, _)) = KEPT.get() {
-        // If that does not help, only a restart keeps the promise.
-        xact::await_lock_places(xact::transfer_fast_path_locks);
         hand_over(&gid);
     }
     note_durable(true);
@@ -184,6 +188,7 @@ fn look(state: &mut NodeState, gid: &Gid, waits: bool) -> Turn {
 fn carry_out(work: impl FnOnce()) {
     KEPT.set(None);
     xact::without_interrupts(work);
+    xact::resume_interrupts();
 }
 
 fn end(gid: &Gid, commit: bool) {

@@ -10,7 +10,7 @@ use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
-checks!("lock_table": full_after_the_promise, terminated_after_the_decision);
+checks!("lock_table": full_after_the_promise, terminated_after_the_decision, terminated_before_it);
 
 const WITHIN: Duration = Duration::from_secs(20);
 
@@ -96,5 +96,39 @@ fn terminated_after_the_decision(a: &Arena) -> Result<()> {
     written?;
     all_are_online(&own)?;
     own.expect("SELECT sum(v) FROM lt_ended", "2")?;
+    own.cluster.destroy()
+}
+
+/// Who is to end and cannot PREPARE waits, too.
+fn terminated_before_it(a: &Arena) -> Result<()> {
+    const WRITE: &str = "UPDATE lt_waits SET v = v + 1 WHERE id = 1";
+    let own = Arena::new(a.cluster.another("locks", &[("autovacuum", "off")])?);
+    super::row_waits::table(&own, "lt_waits")?;
+    let (writer, holder) = (own.by_votes(1)?, own.by_votes(3)?);
+    let (admin, node) = (own.on(2)?, own.cluster.node(2)?);
+    writer.run(WRITE)?;
+    own.expect("SELECT sum(v) FROM lt_waits", "1")?;
+    let appliers = "SELECT array_agg(pid) FROM pg_stat_activity WHERE backend_type ~ 'receiver'";
+    let end = format!("SELECT pg_terminate_backend(unnest('{}'::int[]))", admin.one(appliers)?);
+    holder.run("BEGIN; SELECT FROM lt_waits FOR UPDATE")?;
+    let filler = fill(&own, 2, 1)?;
+    let says = |times| {
+        let said = || said_since(node, 0, "table of locks is full");
+        until("node 2 waits for a place", WITHIN, || Ok((said()? >= times).then_some(())))
+    };
+    let (written, ended) = Arena::both(
+        || writer.run(WRITE),
+        || -> Result<()> {
+            let _until_the_end = (filler, holder);
+            says(1)?;
+            admin.run(&end)?;
+            says(2)
+        },
+    );
+    ended?;
+    written?;
+    all_are_online(&own)?;
+    ensure!(said_since(node, 0, "PANIC")? == 0, "node 2 has restarted");
+    own.expect("SELECT sum(v) FROM lt_waits", "2")?;
     own.cluster.destroy()
 }

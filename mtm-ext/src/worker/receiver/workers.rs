@@ -92,6 +92,8 @@ impl Receiver {
             return;
         }
         let Some(task) = self.waiting.pop_back() else { return };
+        // A busy receiver keeps one open at every other moment.
+        bgworker::reload();
         if !self.waiting.is_empty() {
             self.hand_out();
         }

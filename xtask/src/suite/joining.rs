@@ -27,6 +27,7 @@ checks!("joining":
     copied_before_commits_are_durable,
     a_copy_pulls_nothing_by_a_subscription,
     two_are_dropped_in_a_row,
+    no_worker_stays_for_a_dropped_node,
 );
 
 /// What a write may wait for at most while a node joins or goes: on a busy machine, too.
@@ -468,8 +469,14 @@ fn dropped_while_it_runs(a: &Arena) -> Result<()> {
     let plan = Plan { before: SERIAL, ..Plan::new("j_rows", &[1, 2, 3]) };
     let (report, ()) = under_load(&own, &plan, |load| {
         load.goes_on(&[1, 2, 3], 50, GO_ON_WITHIN)?;
+        // The others start workers for the first, and have a file for the second.
+        let (large, rows) = (own.on(2)?, "INSERT INTO j_more SELECT generate_series");
+        large.run(&format!("{rows}(1, 5000)"))?;
+        large.run(&format!("BEGIN; {rows}(5001, 200000)"))?;
+        until("its rows come early", GO_ON_WITHIN, || Ok(has_file(&own)?.then_some(())))?;
         admin(&own, 1)?.run("SELECT mtm.drop_node(2)")?;
-        load.goes_on(&[1, 3], 50, GO_ON_WITHIN)
+        load.goes_on(&[1, 3], 50, GO_ON_WITHIN)?;
+        until("its file is gone", GO_ON_WITHIN, || Ok((!has_file(&own)?).then_some(())))
     })?;
     let dropped = own.cluster.nodes.remove(1);
     equal(&own)?;
@@ -487,6 +494,13 @@ fn dropped_while_it_runs(a: &Arena) -> Result<()> {
     own.can_write()?;
     dropped.kill()?;
     own.cluster.destroy()
+}
+
+/// Whether node 1 has one with rows of node 2.
+fn has_file(a: &Arena) -> Result<bool> {
+    let files =
+        "SELECT count(*) FROM pg_ls_dir('base/pgsql_tmp/pgsql_tmp_mtm') f WHERE f LIKE '2-%'";
+    Ok(a.ask(1, files)? != "0")
 }
 
 fn says_dropped(server: &Server) -> Result<()> {
@@ -662,4 +676,17 @@ fn none_joins_before_sequences_are_shared(a: &Arena) -> Result<()> {
     let said = said?;
     ensure!(said.contains("has not come to its end"), "{said}");
     own.cluster.destroy()
+}
+
+/// Each replacement would use up some of `max_worker_processes`.
+fn no_worker_stays_for_a_dropped_node(a: &Arena) -> Result<()> {
+    let own = Arena::new(a.cluster.another("workers", &[])?);
+    own.run(3, "CREATE TABLE j_rows(id int PRIMARY KEY)")?;
+    let workers = "SELECT count(*) FROM pg_stat_activity WHERE backend_type LIKE 'mtm-%dynworker'";
+    ensure!(own.ask(1, workers)? != "0", "no worker has applied the schema change");
+    admin(&own, 1)?.run("SELECT mtm.drop_node(3)")?;
+    let look = || Ok((own.ask(1, workers)? == "0").then_some(()));
+    let ended = until("its workers have ended", GO_ON_WITHIN, look);
+    own.cluster.destroy()?;
+    ended
 }

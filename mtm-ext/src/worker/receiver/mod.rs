@@ -104,14 +104,31 @@ pub fn run(node: u8) {
         pgrx::error!("could not clean the spill directory: {error}");
     }
     let in_place = InPlace::new();
+    ORIGIN.set(Some(origin));
     pipe::with_exit_hook(
         || serve(origin, in_place),
         || {
             open_transactions::at_exit();
             recovery::at_exit();
             applier::refuse_mine(mtm_node::refusals::RECEIVER_ENDED);
+            clean_up_if_last();
         },
     );
+}
+
+thread_local! {
+    /// Whose receiver this process is.
+    static ORIGIN: core::cell::Cell<Option<NodeId>> = const { core::cell::Cell::new(None) };
+}
+
+/// No other receiver follows that of a node that was dropped.
+fn clean_up_if_last() {
+    if let Some(origin) =
+        ORIGIN.get().filter(|origin| !shmem::header().peers_set().contains(*origin))
+    {
+        take_over(origin);
+        _ = spill::clean(origin);
+    }
 }
 
 fn serve(origin: NodeId, in_place: InPlace) {

@@ -106,12 +106,18 @@ impl Work {
         Ok(Self { operation: operation(&read.operation)?, owner: read.owner })
     }
 
+    /// The role that is to own what it prepares; an ERROR if it is missing.
+    pub fn owner(&self) -> Option<pg_sys::Oid> {
+        let prepares = matches!(self.operation, Operation::Prepare(_));
+        (prepares && !self.owner.is_empty()).then(|| role(&self.owner))
+    }
+
     /// Prepares the running transaction of a worker: a first operation under the user's name, a
     /// second one under its own.
     pub fn prepare(&self, gid: &Gid) {
         match self.operation {
             Operation::Prepare(name) => {
-                let owner = (!self.owner.is_empty()).then(|| role(&self.owner));
+                let owner = self.owner();
                 commit_record::mark_origin(mtm_core::Lsn(0));
                 prepare_for(name.as_bytes(), owner);
             }

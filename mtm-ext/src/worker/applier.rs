@@ -235,8 +235,9 @@ impl InPlace {
                 true
             }
             Err(caught)
-                if caught.sqlstate == LOCKED
-                    || function_rights::is_worth_another_try(&caught.sqlstate) =>
+                if (caught.sqlstate == LOCKED
+                    || function_rights::is_worth_another_try(&caught.sqlstate))
+                    && !is_preparing(&gid) =>
             {
                 prepared::abort();
                 let_go(&gid);
@@ -261,6 +262,11 @@ impl InPlace {
         bgworker::report_idle();
         done
     }
+}
+
+/// Whether the machine waits for its PREPARE to succeed or fail: no other process can take it over then.
+fn is_preparing(gid: &Gid) -> bool {
+    shmem::node(|state| matches!(state.participant(gid), Some(ParticipantState::Preparing(_))))
 }
 
 /// Whether rows begin with a schema change. That is for a worker, who would only get it later if it were tried here.
@@ -385,6 +391,8 @@ fn apply(
     if let Some(work) = &work {
         two_phase_names::hold(gid, work, ddl.is_some());
         crate::user_two_phase::write(gid, work, false);
+        // While a worker can still take over, if the catalog is locked.
+        work.owner();
     }
     let is_plain = !schema_changed && work.is_none();
     let keep = match rows {
@@ -598,6 +606,9 @@ fn failed(gid: &Gid, caught: &Caught) {
     health::refused(&caught, may_be_of_value || function_rights::may_be_of_user());
     note_suspect(&caught);
     dmq::give_reason(*gid, caught);
+    if is_preparing(gid) {
+        notify::forget(gid);
+    }
     machine::feed_if(Input::ApplyFailed(*gid), |state| forget_mine(state, gid));
 }
 

@@ -9,7 +9,7 @@ use super::recovery;
 use crate::ddl;
 use crate::pg::bgworker::{self, Handle, Kind};
 use crate::pg::shmem::{self, WorkerSlot};
-use crate::pg::{proc, segment, wal};
+use crate::pg::{proc, segment::Segment, wal};
 use crate::rows::{Applier, function_rights};
 use crate::transaction::{commit_record, prepared};
 use core::panic::AssertUnwindSafe;
@@ -29,9 +29,8 @@ const AGAIN_US: u64 = 5_000_000;
 
 /// A worker, as its receiver sees it.
 struct Member {
-    ring: Ring<'static>,
     handle: Handle,
-    segment: u32,
+    segment: Segment,
     ready: bool,
     /// What it was given and has not answered.
     queue: VecDeque<(Place, usize)>,
@@ -89,7 +88,7 @@ impl Crew {
         self.message.clear();
         gid.encode(&mut Writer::new(&mut self.message));
         self.message.extend_from_slice(task);
-        if member.ring.push(&self.message).is_err() {
+        if member.segment.ring().push(&self.message).is_err() {
             return false;
         }
         // One more, if all have something before them.
@@ -112,14 +111,16 @@ impl Crew {
         if proc::now() < self.start_again {
             return;
         }
-        let (segment, ring) = segment::create();
+        // Until there is one more.
+        self.start_again = proc::now().plus_us(AGAIN_US);
+        let Ok(segment) = Segment::create() else { return };
         let slot = shmem::workers(|all| {
             let slot = all.iter().position(|w| !w.used)?;
             all[slot] = WorkerSlot {
                 used: true,
                 origin: self.origin,
                 receiver: proc::my_procno(),
-                segment,
+                segment: segment.handle(),
                 replays: true,
                 ..shmem::free_worker()
             };
@@ -128,12 +129,12 @@ impl Crew {
         let Some(slot) = slot else { return };
         let Some(handle) = bgworker::start(Kind::Applier(slot as u16)) else {
             shmem::workers(|all| all[slot] = shmem::free_worker());
-            self.start_again = proc::now().plus_us(AGAIN_US);
             return;
         };
+        self.start_again = Instant(0);
         let (ready, queue) = (false, VecDeque::new());
         let (bytes, handed, read) = (0, 0, 0);
-        let member = Member { ring, handle, segment, ready, queue, bytes, handed, read };
+        let member = Member { handle, segment, ready, queue, bytes, handed, read };
         self.members.insert(slot, member);
     }
 
@@ -172,7 +173,11 @@ const FREE: WorkerSlot = shmem::free_worker();
 
 impl Member {
     fn take_outcomes(&mut self, seen: &WorkerSlot, outcomes: &mut Vec<Outcome>) {
-        debug_assert_eq!(seen.segment, self.segment, "a slot is freed by its receiver only");
+        debug_assert_eq!(
+            seen.segment,
+            self.segment.handle(),
+            "a slot is freed by its receiver only"
+        );
         while self.read < seen.done {
             let done = seen.failed & bit(self.read) == 0;
             self.read += 1;

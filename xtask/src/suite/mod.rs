@@ -10,6 +10,7 @@ mod addresses;
 mod advisory;
 mod applied_again;
 mod applied_as;
+mod apply_workers;
 pub mod arena;
 mod awaited_rows;
 mod backups;

@@ -23,7 +23,6 @@ use crate::{guc, identity};
 use core::sync::atomic::Ordering;
 use lost_log::note_lost_log;
 use mtm_core::{Instant, Lsn, NodeId};
-use mtm_dmq::ring::Ring;
 use mtm_logrep::position::Position;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
@@ -58,7 +57,7 @@ struct Receiver {
     origin: NodeId,
     workers: BTreeMap<usize, Worker>,
     /// For the next worker.
-    spare: Option<(u32, Ring<'static>)>,
+    spare: workers::Spare,
     waiting: VecDeque<Task>,
     joiner: Joiner,
     incoming: Option<Incoming>,
@@ -136,7 +135,7 @@ fn serve(origin: NodeId, in_place: InPlace) {
     let mut receiver = Receiver {
         origin,
         workers: BTreeMap::new(),
-        spare: None,
+        spare: workers::Spare::None,
         waiting: VecDeque::new(),
         joiner: Joiner::default(),
         incoming: None,

@@ -3,22 +3,33 @@
 use super::Receiver;
 use crate::pg::bgworker::{self, Caught, Handle, Kind};
 use crate::pg::proc::{self, ProcNo};
-use crate::pg::segment;
+use crate::pg::segment::Segment;
 use crate::pg::shmem::{self, NodeState, WorkerSlot};
 use crate::worker::{applier, conflict, open_transactions, replay_workers, spill};
 use crate::{dmq, guc, health, machine};
 use core::sync::atomic::Ordering;
 use mtm_core::{Gid, Instant, NodeId};
-use mtm_dmq::ring::Ring;
 use mtm_node::Input;
 use mtm_paxos::commit::ParticipantState;
 use std::collections::BTreeMap;
 
+/// Shared memory that could not be had is asked for again after so long.
+const AGAIN_US: u64 = 1_000_000;
+
+/// What the last worker that could not be started has left.
+#[derive(Default)]
+pub(super) enum Spare {
+    #[default]
+    None,
+    Segment(Segment),
+    /// Why there was none, and until when that stands.
+    Lacking(String, Instant),
+}
+
 /// One apply worker of this receiver.
 pub(super) struct Worker {
-    ring: Ring<'static>,
-    /// Tells its slot from that of another receiver's worker that has got the same one since.
-    segment: u32,
+    /// Its handle tells its slot from that of another receiver's worker that has got the same one since.
+    segment: Segment,
     handle: Handle,
     ready: bool,
     pub(super) busy: Option<(Gid, Instant)>,
@@ -30,7 +41,7 @@ pub(super) struct Worker {
 impl Worker {
     /// Whether it works, by what is in its slot.
     fn is_running(&self, slot: &WorkerSlot) -> bool {
-        slot.used && slot.segment == self.segment && slot.procno != proc::NO_PROC
+        slot.used && slot.segment == self.segment.handle() && slot.procno != proc::NO_PROC
     }
 }
 
@@ -129,7 +140,7 @@ impl Receiver {
             // One that never came to its work has left its slot.
             if worker.handle.has_ended() {
                 shmem::workers(|all| {
-                    if all[slot].used && all[slot].segment == worker.segment {
+                    if all[slot].used && all[slot].segment == worker.segment.handle() {
                         all[slot] = shmem::free_worker();
                     }
                 });
@@ -152,7 +163,7 @@ impl Receiver {
                 self.start_worker();
                 break;
             };
-            if worker.ring.push(&task.bytes).is_err() {
+            if worker.segment.ring().push(&task.bytes).is_err() {
                 pgrx::error!("no place in an idle apply worker's ring");
             }
             let gid = task.gid;
@@ -178,8 +189,10 @@ impl Receiver {
         if starting || self.workers.len() >= guc::MAX_WORKERS.get().unsigned_abs() as usize {
             return;
         }
-        // Shared memory is never given back while this process lives.
-        let (segment, ring) = self.spare.take().unwrap_or_else(segment::create);
+        let segment = match self.segment() {
+            Ok(segment) => segment,
+            Err(why) => return self.refuse_waiting(&why),
+        };
         let slot = shmem::workers(|all| {
             // One that a worker has left is its own until `collect_workers` has seen that.
             let free =
@@ -189,37 +202,55 @@ impl Receiver {
             all[slot].used = true;
             all[slot].origin = self.origin;
             all[slot].receiver = proc::my_procno();
-            all[slot].segment = segment;
+            all[slot].segment = segment.handle();
             Some(slot)
         });
         let Some(slot) = slot else {
-            self.spare = Some((segment, ring));
+            self.spare = Spare::Segment(segment);
             return;
         };
         match bgworker::start(Kind::Applier(slot as u16)) {
             Some(handle) => {
                 let (ready, busy, file, handed) = (false, None, None, 0);
-                let worker = Worker { ring, segment, handle, ready, busy, file, handed };
+                let worker = Worker { segment, handle, ready, busy, file, handed };
                 self.workers.insert(slot, worker);
                 let n = self.workers.len();
                 shmem::peer(self.origin).n_workers.store(n as i32, Ordering::Release);
             }
             None => {
-                self.spare = Some((segment, ring));
+                self.spare = Spare::Segment(segment);
                 shmem::workers(|all| all[slot] = shmem::free_worker());
-                if self.workers.is_empty() {
-                    self.refuse_waiting();
-                }
+                self.refuse_waiting("max_worker_processes is too low");
             }
         }
     }
 
-    /// Nobody can be had to apply what waits. The receiver must live on: it may keep promises. That this
-    /// node refuses, and why, makes it leave.
-    fn refuse_waiting(&mut self) {
+    /// For a new worker, or why there is none.
+    fn segment(&mut self) -> Result<Segment, String> {
+        let (why, until) = match core::mem::take(&mut self.spare) {
+            Spare::Segment(segment) => return Ok(segment),
+            Spare::Lacking(why, until) if proc::now() < until => (why, until),
+            Spare::Lacking(..) | Spare::None => match Segment::create() {
+                Ok(segment) => return Ok(segment),
+                Err(Caught { message, .. }) => {
+                    pgrx::log!("multimaster: could not start an apply worker: {message}");
+                    (message, proc::now().plus_us(AGAIN_US))
+                }
+            },
+        };
+        self.spare = Spare::Lacking(why.clone(), until);
+        Err(why)
+    }
+
+    /// No other worker can be had. If there is none, what waits is refused: the receiver must live on, for it may keep
+    /// promises. That this node refuses, and why, makes it leave.
+    fn refuse_waiting(&mut self, why: &str) {
+        if !self.workers.is_empty() {
+            return;
+        }
         let why = Caught {
             sqlstate: health::NO_WORKERS,
-            message: "could not start an apply worker: max_worker_processes is too low".to_owned(),
+            message: format!("could not start an apply worker: {why}"),
             detail: String::new(),
         };
         self.waiting.retain(|task| {

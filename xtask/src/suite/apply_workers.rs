@@ -1,0 +1,144 @@
+//! Apply workers come and go, and the receiver hands them what it cannot do: nothing is left behind, and nobody waits for ever.
+
+use super::arena::Arena;
+use super::checks;
+use super::failing::{admin, all_are_online, said_since, stays_out};
+use super::failover::GO_ON_WITHIN;
+use super::load::{Plan, under_load};
+use crate::server::DATABASE;
+use crate::wait::until;
+use anyhow::{Result, ensure};
+use std::os::unix::fs::PermissionsExt;
+
+checks!("apply_workers":
+    their_memory_ends_with_them,
+    a_locked_catalog_only_delays_a_prepare,
+    no_memory_for_one,
+    a_wrong_setting_is_reloaded,
+);
+
+const KIND: &str = "backend_type = 'mtm-logrep-receiver-dynworker'";
+
+/// A transaction of node 1 that no receiver applies itself.
+fn needs_a_worker(table: &str) -> String {
+    format!("INSERT INTO {table} SELECT generate_series(1, 5000); DELETE FROM {table}")
+}
+
+fn their_memory_ends_with_them(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE aw_rows(id int PRIMARY KEY)")?;
+    let two = admin(a, 2)?;
+    let segments = || -> Result<usize> {
+        let receivers =
+            "SELECT pid FROM pg_stat_activity WHERE backend_type = 'mtm-logrep-receiver'";
+        let mut maps = String::new();
+        for pid in two.run(receivers)?.into_iter().flatten().flatten() {
+            maps += &std::fs::read_to_string(format!("/proc/{pid}/maps"))?;
+        }
+        Ok(maps.matches("/PostgreSQL.").count())
+    };
+    let before = segments()?;
+    for _ in 0..8 {
+        until("a worker applies it", GO_ON_WITHIN, || {
+            a.run(1, &needs_a_worker("aw_rows")).map(Some)
+        })?;
+        a.expect("SELECT count(*) FROM aw_rows", "0")?;
+        two.run(&format!(
+            "SELECT pg_terminate_backend(pid, 20000) FROM pg_stat_activity WHERE {KIND}"
+        ))?;
+    }
+    let after = segments()?;
+    ensure!(after <= before + 2, "the receivers have {after} segments instead of {before}");
+    Ok(())
+}
+
+/// The receiver looks for the owner last of all, and waits for no lock.
+fn a_locked_catalog_only_delays_a_prepare(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE aw_prepared(id serial PRIMARY KEY)")?;
+    let (client, holder) = (a.on(1)?.patience(GO_ON_WITHIN), admin(a, 2)?);
+    let waits =
+        "SELECT count(*) FROM pg_locks WHERE relation = 'pg_authid'::regclass AND NOT granted
+                  AND waitstart < clock_timestamp() - interval '50ms'";
+    // After a slow transaction it leaves the next ones to workers anyway.
+    for round in 0..3 {
+        a.run(1, &format!("CREATE ROLE aw_owner{round} SUPERUSER"))?;
+        client.run(&format!("SET ROLE aw_owner{round}"))?;
+        for _ in 0..200 {
+            client.run("INSERT INTO aw_prepared DEFAULT VALUES")?;
+        }
+        holder.run("BEGIN; LOCK pg_authid")?;
+        let (prepared, waited) = Arena::both(
+            || {
+                client
+                    .run("BEGIN; INSERT INTO aw_prepared DEFAULT VALUES; PREPARE TRANSACTION 'aw'")
+            },
+            || {
+                let look = || Ok((holder.one(waits)? != "0").then_some(()));
+                let waited = until("a worker waits for the catalog", GO_ON_WITHIN, look);
+                holder.run("ROLLBACK")?;
+                waited
+            },
+        );
+        prepared?;
+        waited?;
+        client.run("COMMIT PREPARED 'aw'")?;
+        a.run(1, &format!("DROP ROLE aw_owner{round}"))?;
+    }
+    a.expect("SELECT count(*) FROM aw_prepared", "603")
+}
+
+/// As with a full `/dev/shm`. The receiver needs one just when it keeps a promise itself.
+fn no_memory_for_one(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE aw_small(id int PRIMARY KEY); CREATE TABLE aw_large(id int PRIMARY KEY)",
+    )?;
+    let three = a.cluster.node(3)?;
+    let restart_with = |kind: &str| {
+        three.stop()?;
+        three.configure(&[("dynamic_shared_memory_type".to_owned(), kind.to_owned())])?;
+        three.start()?;
+        all_are_online(a)
+    };
+    restart_with("mmap")?;
+    let directory = three.data.join("pg_dynshmem");
+    let permit = |mode| std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(mode));
+    let from = std::fs::metadata(&three.log)?.len();
+    permit(0o500)?;
+    let left = under_load(a, &Plan::new("aw_small", &[1, 1, 1, 1]), |_| {
+        three.connect_as(DATABASE, "mtm_admin")?.run(&format!(
+            "SELECT pg_terminate_backend(pid, 20000) FROM pg_stat_activity WHERE {KIND}"
+        ))?;
+        until("the others go on", GO_ON_WITHIN, || {
+            a.run(1, &needs_a_worker("aw_large")).map(Some)
+        })?;
+        stays_out(a, 3, &["insufficient resources"])
+    });
+    permit(0o700)?;
+    all_are_online(a)?;
+    let crashes = said_since(three, from, "PANIC")?;
+    restart_with("posix")?;
+    ensure!(crashes == 0, "the server has crashed");
+    left?.0.witness.check(a, "aw_small")
+}
+
+/// Only a process within a transaction would look at it closely.
+fn a_wrong_setting_is_reloaded(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE aw_busy(id int PRIMARY KEY)")?;
+    let (node, session) = (a.cluster.node(2)?, admin(a, 2)?);
+    let set = |value: &str| {
+        node.configure(&[("default_text_search_config".to_owned(), value.to_owned())])
+    };
+    let from = std::fs::metadata(&node.log)?.len();
+    set("a.b.c.d")?;
+    let reloaded = under_load(a, &Plan::new("aw_busy", &[1, 1]), |load| {
+        (0..30).try_for_each(|_| {
+            session.run("SELECT pg_reload_conf()")?;
+            load.goes_on(&[1], 5, GO_ON_WITHIN)
+        })
+    });
+    set("pg_catalog.english")?;
+    all_are_online(a)?;
+    admin(a, 2)?.run("SELECT pg_reload_conf()")?;
+    ensure!(said_since(node, from, "PANIC")? == 0, "the server has crashed");
+    reloaded?.0.witness.check(a, "aw_busy")
+}

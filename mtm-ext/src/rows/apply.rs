@@ -87,8 +87,20 @@ impl core::fmt::Debug for Applier {
     }
 }
 
+impl Drop for Applier {
+    fn drop(&mut self) {
+        // SAFETY: its own context. After an ERROR a table may still be open with it; the process ends then.
+        unsafe {
+            if !std::thread::panicking() && !pg_sys::proc_exit_inprogress {
+                self.pending.forget_plans();
+                pg_sys::MemoryContextDelete(self.parent);
+            }
+        }
+    }
+}
+
 impl Applier {
-    /// An applier that lives as long as the process.
+    /// One that knows no table yet.
     pub fn new() -> Self {
         function_rights::begin();
         let mut scratch = pg_sys::StringInfoData::default();

@@ -78,7 +78,8 @@ impl Target {
             if (*(*rel).rd_rel).relkind as u8 != remote.kind() {
                 error::differs(remote.schema(), remote.name(), "it is another kind of relation");
             }
-            let context = memory_context(parent, c"mtm apply target");
+            // It goes with the transaction if the table is refused.
+            let context = memory_context(pg_sys::CurTransactionContext, c"mtm apply target");
             let (mut columns, mut keys) = (Vec::new(), Vec::new());
             let mut domains = Domains::default();
             let attributes = &compat::columns(rel);
@@ -122,6 +123,7 @@ impl Target {
             let calls = runs || has_users_types(attributes);
             pg_sys::table_close(rel, pg_sys::NoLock as i32);
             stamp.seal();
+            pg_sys::MemoryContextSetParent(context, parent);
             Self {
                 stamp,
                 relid,

@@ -2,8 +2,8 @@
 
 use super::arena::Arena;
 use super::checks;
-use super::failing::said_since;
-use super::failover::all_online;
+use super::failing::{admin, said_since};
+use super::failover::{all_online, go_on_without};
 use crate::cluster::Kind;
 use crate::server::Server;
 use crate::wait::until;
@@ -13,6 +13,7 @@ use std::time::Duration;
 checks!("over_time":
     old_prepared_transactions_are_named,
     dropped_tables_are_forgotten,
+    refusals_and_recoveries_leave_no_memory,
 );
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -107,6 +108,35 @@ fn dropped_tables_are_forgotten(a: &Arena) -> Result<()> {
         ensure!((1..=MOST).contains(&most), "a process has {most} contexts \"{context}\"");
     }
     Ok(())
+}
+
+fn refusals_and_recoveries_leave_no_memory(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let one = a.cluster.node(1)?;
+    one.stop()?;
+    go_on_without(a, 1)?;
+    a.run(2, "CREATE TABLE ot_differs(id int PRIMARY KEY)")?;
+    one.start()?;
+    all_online(a)?;
+    let most = |context| -> Result<usize> {
+        let appliers =
+            "SELECT pid FROM pg_stat_activity WHERE backend_type LIKE 'mtm-logrep-receiver%'";
+        let mut pids = a.run(1, appliers)?.into_iter().flatten().flatten();
+        pids.try_fold(0, |most, pid| Ok(most.max(contexts(a, &pid, context)?)))
+    };
+    let appliers = most("mtm applier")?;
+    ensure!(appliers == 1, "a process has {appliers} appliers");
+    admin(a, 1)?.run("ALTER TABLE ot_differs ADD more int")?;
+    let session = a.on(2)?;
+    for _ in 0..40 {
+        session.refused("INSERT INTO ot_differs VALUES (1)")?;
+    }
+    let targets = most("mtm apply target")?;
+    admin(a, 1)?.run("ALTER TABLE ot_differs DROP more")?;
+    ensure!(targets < 10, "a process remembers {targets} tables");
+    a.run(2, "DROP TABLE ot_differs").map(drop)
 }
 
 /// How many memory contexts of this name a process of node 1 has; none if it has ended.

@@ -310,7 +310,7 @@ impl Plans {
     }
 
     /// Forgets all plans.
-    fn forget(&mut self) {
+    pub(super) fn forget(&mut self) {
         for (_, plan) in self.plans.drain() {
             // SAFETY: kept plans belong to the process until they are freed.
             unsafe { pg_sys::SPI_freeplan(plan.plan) };

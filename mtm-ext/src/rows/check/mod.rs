@@ -163,6 +163,11 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    /// Frees the plans that are kept from one transaction to the next.
+    pub(super) fn forget_plans(&mut self) {
+        self.plans.forget();
+    }
+
     /// A transaction begins: what an earlier one left is forgotten.
     pub(super) fn begin(&mut self) {
         self.groups.clear();

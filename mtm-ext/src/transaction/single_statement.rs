@@ -56,6 +56,8 @@ pub(super) unsafe fn runs(plan: *const pg_sys::PlannedStmt) {
         }
         match STATE.get() {
             State::Once => {}
+            // The ROLLBACK of a block that has failed. Nobody is told of another end.
+            _ if pg_sys::IsAbortedTransactionBlockState() => {}
             _ if is_utility && lasts((*plan).utilityStmt) => not_again(),
             // Another one before the same Sync.
             State::Kept(_) if held_answer::held() != Held::Rows && is_clients() => not_again(),

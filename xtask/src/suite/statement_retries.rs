@@ -13,6 +13,7 @@ checks!("statement_retries":
     what_must_not_be_done_twice,
     a_held_cursor_makes_no_noise,
     a_held_cursor_goes_with_its_transaction,
+    after_a_block_that_has_failed,
     several_in_one_pipeline,
     closed_before_the_sync,
     prepared_by_sql_and_bound_by_a_driver,
@@ -439,4 +440,17 @@ fn a_held_cursor_goes_with_its_transaction(a: &Arena) -> Result<()> {
     let left = session.one("SELECT string_agg(name, ' ') FROM pg_cursors")?;
     ensure!(left == "older", "the session has these cursors: {left}");
     Ok(())
+}
+
+/// With a pool that is somebody else's statement.
+fn after_a_block_that_has_failed(a: &Arena) -> Result<()> {
+    table(a, "str_next")?;
+    let session = client(a)?;
+    let work = || -> Result<u64> {
+        session.refused("BEGIN; SELECT 1 / 0")?;
+        session.run("ROLLBACK")?;
+        Ok(session.execute("UPDATE str_next SET n = n + 1 WHERE id = 1", &[])?)
+    };
+    loses(a, "str_next", "UPDATE str_next SET n = 10", work)??;
+    a.expect("SELECT n FROM str_next WHERE id = 1", "11")
 }

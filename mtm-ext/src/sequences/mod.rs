@@ -30,7 +30,7 @@ pub(crate) use exchange::{
     identity_changes, identity_sources, installing, like_identity, pass, position_as_text,
     refuse_native_setval,
 };
-pub(crate) use setval::part_rolled_back;
+pub(crate) use setval::part_ended;
 pub(crate) use transaction_end::{transaction_ended, transaction_prepared};
 
 use crate::ddl::{Touched, emit_about_new, publications, share, unnoted};

@@ -13,28 +13,32 @@ use core::cell::{Cell, RefCell};
 use mtm_core::sequence::Position;
 use mtm_logrep::ddl::Message;
 use pgrx::pg_sys;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 thread_local! {
     /// To where this session has set sequences back, of which the others do not know. No rollback undoes that: the same
     /// call once more would look like one that moves nothing. The server, too, keeps an entry for each sequence used.
     static UNTOLD: RefCell<BTreeMap<u32, Position>> = const { RefCell::new(BTreeMap::new()) };
-    /// Those of which the present transaction tells them.
-    static TELLS: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
+    /// Those of which the present transaction tells them, each with the nest level to which its last call belongs.
+    static TELLS: RefCell<BTreeMap<u32, i32>> = const { RefCell::new(BTreeMap::new()) };
     /// A part of that was rolled back, and its locks are gone.
     static HAS_LOST_LOCKS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A subtransaction is rolled back.
-pub(crate) fn part_rolled_back() {
-    HAS_LOST_LOCKS.set(true);
+/// A subtransaction ends.
+pub(crate) fn part_ended(rolled_back: bool) {
+    HAS_LOST_LOCKS.set(HAS_LOST_LOCKS.get() || rolled_back);
+    TELLS.with_borrow_mut(|all| {
+        all.retain(|_, level| !rolled_back || *level < xact::nest_level());
+        all.values_mut().for_each(|level| *level = (*level).min(xact::nest_level() - 1));
+    });
 }
 
 pub(super) fn transaction_ended(committed: bool) {
     HAS_LOST_LOCKS.set(false);
     let told = TELLS.take();
     if committed {
-        for sequence in told {
+        for sequence in told.into_keys() {
             UNTOLD.with_borrow_mut(|all| all.remove(&sequence));
         }
     }
@@ -124,7 +128,7 @@ fn set_everywhere(sequence: pg_sys::Oid, mut at: Position) -> Option<Record> {
     xact::resume_interrupts();
     if !moves_on {
         UNTOLD.with_borrow_mut(|all| all.insert(sequence.to_u32(), at));
-        TELLS.with_borrow_mut(|all| all.insert(sequence.to_u32()));
+        TELLS.with_borrow_mut(|all| all.insert(sequence.to_u32(), xact::nest_level()));
     }
     let _superuser = Superuser::begin();
     let (schema, name) = names(sequence);

@@ -130,6 +130,7 @@ extern "C-unwind" fn subxact_event(
             commit_record::part_ended(mine);
             ddl::subtransaction_ended(true);
             notify::part_ended(false);
+            sequences::part_ended(false);
             large_objects::part_ended(false);
             write_locks::part_ended(false);
             (callbacks().part_ended)(false);
@@ -142,7 +143,7 @@ extern "C-unwind" fn subxact_event(
             write_locks::part_ended(true);
             custom_settings::part_rolled_back();
             replica_mode::part_rolled_back();
-            sequences::part_rolled_back();
+            sequences::part_ended(true);
             ddl::lock_holders::part_rolled_back(mine);
             (callbacks().part_ended)(true);
         }

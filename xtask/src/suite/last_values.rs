@@ -199,6 +199,7 @@ fn setting_it_back_is_repeated(a: &Arena) -> Result<()> {
     for sql in [
         format!("BEGIN; {set}; ROLLBACK; BEGIN; COMMIT; {set}"),
         format!("BEGIN; SAVEPOINT s; {set}; ROLLBACK TO s; {set}; COMMIT"),
+        format!("BEGIN; SAVEPOINT s; {set}; ROLLBACK TO s; COMMIT; {set}"),
     ] {
         one.run("SELECT setval('lv_again', 1000)")?;
         one.run(&sql)?;

@@ -2,7 +2,21 @@
 
 use super::compat::server::STATEMENT_TIMEOUT;
 use super::{compat, sys};
+use core::cell::Cell;
 use pgrx::pg_sys;
+
+thread_local! {
+    /// When the first transaction began of a statement that has several, as a procedure.
+    static FIRST: Cell<Option<pg_sys::TimestampTz>> = const { Cell::new(None) };
+}
+
+/// The running transaction is committed or rolled back.
+pub fn transaction_ended() {
+    // SAFETY: variables of this process.
+    let (goes_on, begun) =
+        unsafe { (!pg_sys::ActivePortal.is_null(), pg_sys::GetCurrentTransactionStartTimestamp()) };
+    FIRST.set(goes_on.then(|| FIRST.get().unwrap_or(begun)));
+}
 
 /// `lock_timeout` in microseconds, if there is one.
 pub fn lock_us() -> Option<u64> {
@@ -30,7 +44,7 @@ pub fn statement_left_us() -> Option<u64> {
         )
     };
     // One of an earlier statement: this one began without a limit.
-    if begun < transaction {
+    if begun < FIRST.get().unwrap_or(transaction) {
         return None;
     }
     let lasted = u64::try_from(now - begun).unwrap_or(0);

@@ -2,6 +2,7 @@
 
 use super::commit_record::{self, unmark_commit_record};
 use crate::pg::callbacks::callbacks;
+use crate::pg::timeouts;
 use crate::pg::xact::{do_what_can_fail, full_xid, unmark_replicable};
 use crate::rows::{custom_settings, large_objects, replica_mode};
 use crate::transaction::{foreign_data, notify, prepare_reservation, statement_retry, write_locks};
@@ -75,6 +76,8 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             unmark_replicable();
             statement_retry::ended(true);
             super::held_cursors::transaction_ended(true);
+            timeouts::transaction_ended();
+            ddl::transaction_ended();
             super::upserts::forget();
             sequences::transaction_ended(true);
             ddl::concurrently::transaction_ended(true);
@@ -101,6 +104,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             unmark_replicable();
             statement_retry::ended(false);
             super::held_cursors::transaction_ended(false);
+            timeouts::transaction_ended();
             ddl::rolled_back();
             ddl::forget_rights();
             sequences::transaction_ended(false);

@@ -19,6 +19,7 @@ checks!("waits":
     lock_timeout_is_for_locks_only,
     a_late_answer_is_no_lock,
     statement_timeout_ends_a_commit,
+    also_the_last_one_of_a_procedure,
 );
 
 /// Two transactions of node 1 that meet on the other nodes only, and there in different orders: on node
@@ -263,4 +264,20 @@ fn a_late_answer_is_no_lock(a: &Arena) -> Result<()> {
         session.run("COMMIT")?;
     }
     own.cluster.destroy()
+}
+
+fn also_the_last_one_of_a_procedure(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    table(a, "w_procedure")?;
+    let (holder, client) = (super::failing::admin(a, 2)?, a.by_votes(1)?);
+    holder.run("BEGIN; LOCK w_procedure")?;
+    client.run("SET statement_timeout = '500ms'")?;
+    for end in ["COMMIT", "ROLLBACK"] {
+        let code = format!("DO $$ BEGIN {end}; INSERT INTO w_procedure VALUES (11); END $$");
+        let ended = client.execute(&code, &[]);
+        ensure!(ended.as_ref().is_err_and(|error| error.state == "57014"), "{code}: {ended:?}");
+    }
+    Ok(())
 }

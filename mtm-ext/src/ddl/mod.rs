@@ -152,7 +152,7 @@ pub(crate) use settings::is_of_library;
 pub(crate) use skip_statement::{
     failed as failed_statement, replay_begins, tries_without_functions,
 };
-pub(crate) use statement_stack::{rolled_back, subtransaction_ended};
+pub(crate) use statement_stack::{rolled_back, subtransaction_ended, transaction_ended};
 pub(crate) use table_rewrite::{forget_emptied, was_emptied};
 pub(crate) use temporary_dependencies::is_temporary;
 pub(crate) use touched_relations::{Touched, touch, unnoted};

@@ -260,6 +260,13 @@ pub(super) fn end_sent_query(address: usize) -> bool {
     change(|all| all.pop_if(|entry| entry.running.sent_query == Some(address)).is_some())
 }
 
+/// The running transaction is committed or prepared. Nobody has asked for what was touched if its changes do not travel.
+pub(crate) fn transaction_ended() {
+    if is_empty() {
+        touched_relations::forget(0);
+    }
+}
+
 /// The running transaction is being rolled back.
 pub(crate) fn rolled_back() {
     change(Vec::clear);

@@ -128,15 +128,24 @@ pub fn called(function: Oid) {
         // At the commit nobody knows any more that the function ran as its owner, or as a table's.
         writes_past_cluster::writes();
     }
-    let replicates = ddl::replicates();
-    if writes && (replicates || writes_past_cluster::is_past()) {
+    // A driver's call is no statement.
+    statement_begins();
+    if writes {
+        pages_are_written();
+    }
+    if makes && ddl::replicates() && guc::LARGE_OBJECTS.get() {
+        ddl::lock_holders::lock_defaults_of_large_objects();
+        choose_own_number();
+    }
+}
+
+/// Before pages may be written, also by a superuser's query.
+pub(crate) fn pages_are_written() {
+    if ddl::replicates() || writes_past_cluster::is_past() {
         noted(|noted| {
             noted.since.get_or_insert_with(wal::inserted);
         });
         BEFORE.set(BEFORE.get().or_else(|| Some(wal::inserted())));
-    }
-    if makes && replicates && guc::LARGE_OBJECTS.get() {
-        choose_own_number();
     }
 }
 
@@ -677,7 +686,10 @@ fn make(object: Oid, owner: &[u8]) {
     let name = parse::c_text(owner);
     // SAFETY: a catalog look-up inside a transaction; an ERROR if there is no such role.
     let owner = unsafe { pg_sys::get_role_oid(name.as_ptr(), false) };
-    rights::acting_as(User::confined(owner), || call(pg_sys::F_LO_CREATE, object));
+    rights::acting_as(User::confined(owner), || {
+        ddl::lock_holders::lock_defaults_of_large_objects();
+        call(pg_sys::F_LO_CREATE, object);
+    });
 }
 
 /// Gives an object of this node another number, with all that the catalogs say of it: the others have committed an object

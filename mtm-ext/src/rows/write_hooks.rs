@@ -54,7 +54,7 @@ unsafe extern "C-unwind" fn query_begins(desc: *const pg_sys::QueryDesc) {
         settings::query_begins(desc.addr(), plan);
         if !(*plan).resultRelations.is_null() {
             ddl::spare_from_delete(desc);
-            written_relations(plan).for_each(ddl::warn_of_catalog_write);
+            written_relations(plan).for_each(before_write);
             keyless_notice::look(plan);
             replica_mode::begin(desc.addr(), || written_relations(plan));
         }
@@ -108,10 +108,17 @@ unsafe extern "C-unwind" fn utility_begins(stmt: *const pg_sys::Node) {
         })
     };
     if let Some(table) = table {
-        ddl::warn_of_catalog_write(table);
+        before_write(table);
         replica_mode::begin(stmt.addr(), || core::iter::once(table));
     }
     settings::utility_begins(stmt.addr(), table);
+}
+
+fn before_write(table: pg_sys::Oid) {
+    if table == crate::pg::catalog::PAGES {
+        super::large_objects::pages_are_written();
+    }
+    ddl::warn_of_catalog_write(table);
 }
 
 fn statement_ended(key: usize) {

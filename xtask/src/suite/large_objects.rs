@@ -13,6 +13,7 @@ use std::time::Duration;
 checks!("large_objects":
     every_way_to_write_reaches_all_nodes,
     drivers_write_them_without_a_query,
+    superusers_write_their_pages_directly,
     owner_privileges_and_comment,
     only_what_is_committed,
     no_index_is_made_of_pages_that_are_yet_to_come,
@@ -492,4 +493,17 @@ fn a_migration_reads_and_writes_them(a: &Arena) -> Result<()> {
          ALTER TABLE lo_migrated ALTER body TYPE bytea USING lo_get(body)",
     )?;
     a.expect("SELECT length(body) FROM lo_migrated", "200000")
+}
+
+/// Each in a new session, which has called no function for large objects.
+fn superusers_write_their_pages_directly(a: &Arena) -> Result<()> {
+    a.run(1, "SELECT lo_from_bytea(70100, 'old')")?;
+    let has = |text| a.expect("SELECT encode(lo_get(70100), 'escape')", text);
+    a.on(1)?.run("UPDATE pg_largeobject SET data = 'new' WHERE loid = 70100")?;
+    has("new")?;
+    a.on(2)?.run("DELETE FROM pg_largeobject WHERE loid = 70100")?;
+    has("")?;
+    a.on(3)?.copy_in("COPY pg_largeobject FROM STDIN", "70100\t0\tcopied\n")?;
+    has("copied")?;
+    a.run(1, "SELECT lo_unlink(70100)").map(drop)
 }

@@ -31,6 +31,7 @@ checks!("newer":
     keys_that_their_index_confuses,
     periods_of_foreign_keys,
     constraints_not_enforced,
+    default_privileges_of_large_objects,
     loaded_from_an_older_version,
 );
 
@@ -499,4 +500,27 @@ fn indexes_with_long_expressions(a: &Arena) -> Result<()> {
         "SELECT count(*) FROM pg_index WHERE indrelid = 'n_long'::regclass AND indisvalid",
         "2",
     )
+}
+
+/// Other nodes make the object at COMMIT, with the defaults that they have then.
+fn default_privileges_of_large_objects(a: &Arena) -> Result<()> {
+    if major() < 18 || a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE ROLE n_lo_reader")?;
+    let (maker, changer) = (a.on(1)?, a.on(2)?);
+    maker.run("BEGIN; SELECT lo_from_bytea(70101, 'secret')")?;
+    let change = "ALTER DEFAULT PRIVILEGES GRANT SELECT ON LARGE OBJECTS TO n_lo_reader";
+    let met = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)
+                   OR EXISTS (SELECT FROM pg_default_acl WHERE defaclobjtype = 'L')";
+    let (changed, made) = Arena::both(
+        || changer.run(change),
+        || super::concurrently::comes_true(a, 1, met).map(|()| maker.run("COMMIT")),
+    );
+    let refused: Vec<_> = [changed, made?].into_iter().filter_map(Result::err).collect();
+    ensure!(refused.len() < 2 && refused.iter().all(|one| one.state == "40001"), "{refused:?}");
+    let object = "FROM pg_largeobject_metadata WHERE oid = 70101";
+    a.same(&format!("SELECT count(*), count(lomacl) {object}"))?;
+    a.run(1, &format!("SELECT lo_unlink(oid) {object}"))?;
+    a.run(1, "DROP OWNED BY n_lo_reader; DROP ROLE n_lo_reader").map(drop)
 }

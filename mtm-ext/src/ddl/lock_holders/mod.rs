@@ -38,6 +38,7 @@ pub(crate) use on_peer::await_users;
 pub(crate) use proxy::serve as serve_as_proxy;
 pub(super) use table_parts::{enter_table_of_part, leave_table_of_part, lock_table_of_part};
 pub(super) use uncompared::lock_default_rights;
+pub(crate) use uncompared::lock_defaults_of_large_objects;
 
 use crate::pg::awaits_sessions::AwaitsSessions;
 use crate::pg::callbacks::{Policy, callbacks};

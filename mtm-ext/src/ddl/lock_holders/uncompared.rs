@@ -17,6 +17,8 @@ enum Subject {
     OwnerOfDatabase(Oid),
     /// The rights that the objects of an extension's script get, if it runs as this role; 0 stands for all superusers.
     DefaultRights(Oid),
+    /// Those that this role's new large objects get, from PostgreSQL 18 on.
+    DefaultsOfLargeObjects(Oid),
     /// From PostgreSQL 16 on, new memberships take this from their member.
     Inherits(Oid),
     /// And who is not becomes a member of the roles that he makes.
@@ -35,6 +37,7 @@ fn take(subject: Subject, mode: u32) {
         Subject::DefaultRights(role) => (pg_sys::AuthIdRelationId, role, 2),
         Subject::Inherits(role) => (pg_sys::AuthIdRelationId, role, 3),
         Subject::IsSuperuser(role) => (pg_sys::AuthIdRelationId, role, 4),
+        Subject::DefaultsOfLargeObjects(role) => (pg_sys::AuthIdRelationId, role, 5),
     };
     // SAFETY: a lock of this transaction.
     unsafe { pg_sys::LockSharedObject(class, object, part, mode.cast_signed()) };
@@ -191,6 +194,16 @@ pub(super) unsafe fn lock(stmt: *const pg_sys::Node) {
                 let role =
                     if pg_sys::superuser() { pg_sys::InvalidOid } else { pg_sys::GetUserId() };
                 take(Subject::DefaultRights(role), CHANGES);
+                let alter = &*stmt.cast::<pg_sys::AlterDefaultPrivilegesStmt>();
+                if (*alter.action).objtype == OBJECT_LARGEOBJECT {
+                    let mut roles = named(in_options(alter.options, &[b"roles"]));
+                    if roles.is_empty() {
+                        roles.push(pg_sys::GetUserId());
+                    }
+                    for role in roles {
+                        take(Subject::DefaultsOfLargeObjects(role), CHANGES);
+                    }
+                }
             }
             NodeTag::T_GrantRoleStmt => match (*stmt.cast::<pg_sys::GrantRoleStmt>()).grantor {
                 none if none.is_null() => lock_grantors(),
@@ -225,5 +238,13 @@ pub(in crate::ddl) fn lock_default_rights() {
         for role in [pg_sys::InvalidOid, unsafe { pg_sys::GetUserId() }] {
             take(Subject::DefaultRights(role), READS);
         }
+    }
+}
+
+/// Before a new large object, to which each node gives the privileges that are the default there at that moment.
+pub(crate) fn lock_defaults_of_large_objects() {
+    if pg_sys::PG_MAJORVERSION_NUM >= 18 {
+        // SAFETY: a variable of this process.
+        take(Subject::DefaultsOfLargeObjects(unsafe { pg_sys::GetUserId() }), READS);
     }
 }

@@ -581,6 +581,12 @@ unsafe extern "C-unwind" fn after(begun: Begun) {
         two_phase_statements::after();
     }
     if begun.origin {
+        // SAFETY: a variable of the session, and the server's argument.
+        unsafe {
+            if !pg_sys::creating_extension && !session::within_sent_extension() {
+                lock_holders::lock_what_has_come(stmt);
+            }
+        }
         lock_holders::statement_ended();
         let stays_here = matches!(running.captured, Some(Captured::Here | Captured::Temporary(_)));
         if let Some(captured) = running.captured {

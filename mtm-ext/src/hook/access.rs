@@ -90,7 +90,6 @@ fn is_exempt(application: &str) -> bool {
 /// a list of hosts leads it to the next one.
 pub fn login(application: &str, database: &dyn Fn() -> u32) {
     if session::login().superuser && session::is_of_nodes(application) {
-        crate::locks::proxies::set_passing(true);
         node_sessions::logs_in();
     }
     let copied = shmem::header().copied.load(Ordering::Acquire);

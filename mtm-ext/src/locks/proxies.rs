@@ -21,15 +21,6 @@ pub struct Seen {
     pub proxy: Proxy,
 }
 
-/// Whether this process works for the cluster from now on, so that no proxy keeps it out.
-pub fn set_passing(passes: bool) {
-    shmem::node(|state| {
-        if let Some(mine) = state.backends.get_mut(proc::my_procno() as usize) {
-            mine.of_nodes = if passes { proc::my_pid() } else { 0 };
-        }
-    });
-}
-
 fn is_of_nodes(at: ProcNo) -> bool {
     let marked = shmem::node(|state| state.backends.get(at as usize).map(|at| at.of_nodes));
     marked == Some(proc::pid_of(at))

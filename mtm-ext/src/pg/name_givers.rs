@@ -48,6 +48,9 @@ unsafe extern "C-unwind" fn assign(name: *const c_char, extra: *mut c_void) {
             WAS_GIVEN.set(true);
             note(rights::User::current());
         }
+        if !name.is_null() {
+            super::node_sessions::follow_name(CStr::from_ptr(name));
+        }
         if let Some(previous) = PREVIOUS.get() {
             previous(name, extra);
         }

@@ -21,6 +21,8 @@ const CLIENT: &CStr = c"mtm_node.client";
 thread_local! {
     /// This may be such a session, and has not begun a statement yet.
     static IS_NEW: Cell<bool> = const { Cell::new(false) };
+    /// If it has logged in as one: whether it still has such a name.
+    static HAS_NAME: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
 /// Opens one on `node`, as [`Conn::connect`]. An administrator may have work for one that is lost already.
@@ -57,6 +59,27 @@ pub fn connect(
 /// A superuser logs in under one of the nodes' names. The server has not read his settings yet.
 pub fn logs_in() {
     IS_NEW.set(true);
+    HAS_NAME.set(Some(true));
+    set_passing(true);
+}
+
+/// The session gets this `application_name`. Under another than the nodes' its writes travel, so it waits as clients do.
+pub(super) fn follow_name(name: &CStr) {
+    let Some(had) = HAS_NAME.get() else { return };
+    let has = name.to_str().is_ok_and(super::session::is_of_nodes);
+    if has != had {
+        HAS_NAME.set(Some(has));
+        set_passing(has);
+    }
+}
+
+/// Whether this process works for the cluster from now on, so that no proxy keeps it out.
+pub fn set_passing(passes: bool) {
+    shmem::node(|state| {
+        if let Some(mine) = state.backends.get_mut(proc::my_procno() as usize) {
+            mine.of_nodes = if passes { proc::my_pid() } else { 0 };
+        }
+    });
 }
 
 /// Before a statement.

@@ -52,7 +52,7 @@ pub fn init() {
 /// Runs a worker to its end.
 pub fn run(kind: Kind) {
     wait_for_no_standby();
-    crate::locks::proxies::set_passing(true);
+    crate::pg::node_sessions::set_passing(true);
     match kind {
         Kind::Monitor => monitor::run(),
         Kind::Campaigner => campaigner::run(),

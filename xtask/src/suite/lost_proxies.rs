@@ -20,6 +20,8 @@ checks!("lost_proxies":
     a_node_returns,
     ended_before_another_try,
     no_room,
+    tables_that_have_changed_during_the_wait,
+    who_was_an_administrator,
 );
 
 const WITHIN: Duration = Duration::from_secs(20);
@@ -180,4 +182,40 @@ fn no_room(a: &Arena) -> Result<()> {
     fails(&locker, "LOCK lp_full", "53200")?;
     drop(filler);
     own.cluster.destroy()
+}
+
+/// The proxies were told of the tables and names of before.
+fn tables_that_have_changed_during_the_wait(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE lp_whole(id int PRIMARY KEY) PARTITION BY RANGE (id);
+         CREATE TABLE lp_old(id int); CREATE TABLE lp_new(id int); CREATE VIEW lp_view AS TABLE lp_old",
+    )?;
+    for (change, locked, written) in [
+        ("CREATE TABLE lp_part PARTITION OF lp_whole DEFAULT", "lp_whole", "lp_part"),
+        ("ALTER TABLE lp_part RENAME TO lp_renamed", "lp_whole", "lp_renamed"),
+        ("CREATE OR REPLACE VIEW lp_view AS TABLE lp_new", "lp_view", "lp_new"),
+    ] {
+        let (changer, locker) = (a.on(2)?, a.on(1)?);
+        changer.run(&format!("BEGIN; {change}"))?;
+        locker.run("BEGIN")?;
+        let lock = format!("LOCK {locked} IN EXCLUSIVE MODE");
+        while_waits(a, 1, &locker, &lock, || Ok(changer.run("COMMIT").map(drop)?))??;
+        let write = format!("BEGIN; SET lock_timeout = '100ms'; INSERT INTO {written} VALUES (1)");
+        fails(&a.on(3)?, &write, "55P03")?;
+        locker.run("COMMIT")?;
+    }
+    Ok(())
+}
+
+/// Under another name his writes travel as a client's do.
+fn who_was_an_administrator(a: &Arena) -> Result<()> {
+    table(a, "lp_admin")?;
+    let (locker, writer) = (locker(a, "lp_admin")?, admin(a, 2)?);
+    writer.run("SET lock_timeout = '1s'")?;
+    writer.run("BEGIN; SET LOCAL application_name = shop")?;
+    fails(&writer, &insert_once("lp_admin", 12), "55P03")?;
+    writer.run("ROLLBACK")?;
+    writer.run("DELETE FROM lp_admin WHERE false")?;
+    Ok(locker.run("COMMIT").map(drop)?)
 }

@@ -39,7 +39,7 @@ struct Held {
     /// That of the statement that has asked.
     number: u64,
     need: Need,
-    mode: i32,
+    place: Place,
 }
 
 /// What locks are taken for.
@@ -134,7 +134,7 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
                     held.entry(target.object).or_default().push(Held {
                         number,
                         need,
-                        mode: target.mode(),
+                        place: target.place.clone(),
                     });
                 }
             });
@@ -210,9 +210,15 @@ fn used(targets: &[Target]) -> Used {
 /// Whether the proxies keep everybody out whom this lock would. Those of a schema change may be missing.
 fn is_held(target: &Target, need: Need) -> bool {
     HELD.with_borrow(|held| {
+        // They have found nothing under a name that it has lost during the wait.
+        let is_sure = |Held { need, place, .. }: &Held| {
+            *need == Need::Exclusion
+                && (&place.schema, &place.name) == (&target.place.schema, &target.place.name)
+        };
         let modes = held.get(&target.object).into_iter().flatten();
-        let modes = modes.filter(|had| need == Need::Change || had.need == Need::Exclusion);
-        let kept_out = modes.fold(0, |all, had| all | lockwait::conflicts_of(had.mode));
+        let modes = modes.filter(|had| need == Need::Change || is_sure(had));
+        let kept_out =
+            modes.fold(0, |all, had| all | lockwait::conflicts_of(had.place.mode.into()));
         lockwait::conflicts_of(target.mode()) & !kept_out == 0
     })
 }

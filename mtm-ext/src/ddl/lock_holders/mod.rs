@@ -181,6 +181,25 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
     SESSIONS.set(sessions);
 }
 
+/// After a statement of this session's user. While `LOCK TABLE` has waited, its tables may have got other partitions or names,
+/// and its views other tables. No vote would notice who writes to these.
+///
+/// # Safety
+/// `stmt` is a utility statement that has just run.
+pub(super) unsafe fn lock_what_has_come(stmt: *const pg_sys::Node) {
+    // SAFETY: the caller's promise; read as what its tag says.
+    let (tables, nowait) = unsafe {
+        if tag(stmt) != NodeTag::T_LockStmt || !relies_on_proxies() {
+            return;
+        }
+        (tables::Tables::of(stmt, false), (*stmt.cast::<pg_sys::LockStmt>()).nowait)
+    };
+    // The server has the tables now, so they stay what they are.
+    let mut targets = Target::all(tables);
+    targets.retain(|target| target.kind != orders::Kind::Users);
+    locker::lock(targets, if nowait { Policy::Ask } else { Policy::Wait }, Need::Exclusion);
+}
+
 /// Before a statement that gives something another name, here or for another node: locks what is named by it on its
 /// way to other nodes, as tables are by their rows, views by REFRESH, sequences by `setval()`.
 ///

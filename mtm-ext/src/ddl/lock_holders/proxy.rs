@@ -66,7 +66,7 @@ fn end() {
 /// Does what its locker says, until that goes. Outside a transaction.
 pub(crate) fn serve() {
     session::leave_last_connections();
-    proxies::set_passing(false);
+    crate::pg::node_sessions::set_passing(false);
     pipe::with_exit_hook(
         || {
             pipe::begin();

@@ -101,7 +101,7 @@ unsafe fn disown(object @ (class, oid): Object) {
 
 /// # Safety
 /// The object exists.
-unsafe fn remove((class, oid): Object) {
+pub(super) unsafe fn remove((class, oid): Object) {
     let address = pg_sys::ObjectAddress { classId: class, objectId: oid, objectSubId: 0 };
     let flags =
         (pg_sys::PERFORM_DELETION_INTERNAL | pg_sys::PERFORM_DELETION_QUIETLY).cast_signed();

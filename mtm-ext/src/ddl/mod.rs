@@ -112,6 +112,7 @@ mod temporary_column_types;
 mod temporary_conversions;
 mod temporary_dependencies;
 mod temporary_in_scripts;
+pub(crate) mod temporary_obstacles;
 pub(crate) mod temporary_reads;
 mod temporary_schemas;
 mod temporary_trial;

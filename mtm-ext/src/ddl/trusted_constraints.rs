@@ -142,5 +142,8 @@ fn asks_for_orphans(text: &[u8]) -> bool {
         return false;
     }
     let has = |part: &[u8]| text.windows(part.len()).any(|window| window == part);
-    text.starts_with(b"SELECT fk.\"") && has(b" fk LEFT OUTER JOIN ") && has(b" WHERE pk.\"")
+    // The second is for a partition that is detached, which only a member can refuse.
+    text.starts_with(b"SELECT fk.\"")
+        && (has(b" fk LEFT OUTER JOIN ") && has(b" WHERE pk.\"")
+            || applying::replays() && has(b" fk JOIN ") && has(b" pk ON"))
 }

@@ -1,9 +1,10 @@
-//! Disabled indexes: out of use on this node because a function of theirs raises an error here, and only here.
+//! Disabled indexes: out of use on this node because they raise an error here, and only here; mostly a function of theirs.
 //!
 //! What others have committed cannot be refused any more. A row can do without an index until somebody builds that
 //! anew; a node that waited for the function would keep the others' log from being removed.
 
 use super::target;
+use crate::pg::index_state::IndexState;
 use crate::pg::parse::oids;
 use crate::pg::spi::Spi;
 use crate::pg::{sqlrun, xact};
@@ -24,8 +25,13 @@ const CALLING: &str = "SELECT indexrelid FROM pg_catalog.pg_index AS i \
              WHERE attrelid = indrelid AND attnum = ANY (indkey) AND atttypid >= 16384))";
 
 fn calling(table: Oid) -> Vec<Oid> {
+    indexes(CALLING, table)
+}
+
+/// The query gets NULL for no table.
+fn indexes(query: &str, table: Oid) -> Vec<Oid> {
     let found = Spi::connect(|client| {
-        let rows = client.select(CALLING, None, &[table.into()])?;
+        let rows = client.select(query, None, &[table.into()])?;
         rows.map(|row| row.get::<Oid>(1)).collect::<Result<Vec<_>, spi::Error>>()
     });
     found.unwrap_or_default().into_iter().flatten().collect()
@@ -61,6 +67,86 @@ pub(crate) fn has_given_up() -> bool {
 
 /// Takes an index out of use, in the running transaction.
 pub(crate) fn give_up(index: Oid) {
+    set_dead(index);
+    let name = sqlrun::relation_name(index);
+    pgrx::log!(
+        "multimaster: index \"{name}\" is out of use on this node: a function that it calls fails here; mend the \
+         function, then run REINDEX INDEX on this node"
+    );
+}
+
+/// Takes the invalid indexes of a table out of use, or with 0 those of all; returns whether there was one. Each node begins
+/// and ceases to write to such an index by itself, so the others may have committed what it refuses.
+pub fn give_up_invalid(table: u32) -> bool {
+    const INVALID: &str = "SELECT indexrelid FROM pg_catalog.pg_index \
+         JOIN pg_catalog.pg_class AS c ON c.oid = indexrelid \
+         WHERE ($1 IS NULL OR indrelid = $1) AND indislive AND NOT indisvalid AND relkind = 'i' AND relpersistence <> 't'";
+    xact::act_as_worker();
+    sqlrun::in_transaction(|| {
+        let mut found = indexes(INVALID, table.into());
+        found.retain(|index| is_still_invalid(*index));
+        for index in &found {
+            set_dead(*index);
+            let name = sqlrun::relation_name(*index);
+            pgrx::log!(
+                "multimaster: invalid index \"{name}\" is out of use on this node: it may refuse what other nodes have \
+                 committed"
+            );
+        }
+        !found.is_empty()
+    })
+}
+
+/// Drops what a failed REINDEX CONCURRENTLY has left, which only this node has: it may need what the others have dropped.
+/// Returns whether there was any.
+pub fn drop_leftovers() -> bool {
+    const LEFT: &str = "SELECT indexrelid FROM pg_catalog.pg_index \
+         JOIN pg_catalog.pg_class AS c ON c.oid = indexrelid \
+         WHERE ($1 IS NULL OR indrelid = $1) AND NOT indisvalid AND relkind = 'i' AND relpersistence <> 't' \
+           AND relname ~ '_cc(new|old)[0-9]*$'";
+    xact::act_as_worker();
+    sqlrun::in_transaction(|| {
+        let mut found = indexes(LEFT, pg_sys::InvalidOid);
+        found.retain(|index| is_still_invalid(*index));
+        for index in &found {
+            let name = sqlrun::relation_name(*index);
+            let object = pg_sys::ObjectAddress {
+                classId: pg_sys::RelationRelationId,
+                objectId: *index,
+                objectSubId: 0,
+            };
+            let flags = pg_sys::PERFORM_DELETION_INTERNAL.cast_signed();
+            // SAFETY: it exists; the table is locked first, as by DROP INDEX.
+            unsafe {
+                pg_sys::LockRelationOid(
+                    pg_sys::IndexGetRelation(*index, false),
+                    pg_sys::AccessExclusiveLock as i32,
+                );
+                pg_sys::performDeletion(
+                    &raw const object,
+                    pg_sys::DropBehavior::DROP_RESTRICT,
+                    flags,
+                );
+            }
+            pgrx::log!(
+                "multimaster: dropped index \"{name}\", which a failed REINDEX CONCURRENTLY has left"
+            );
+        }
+        !found.is_empty()
+    })
+}
+
+/// With a lock on its table, so that nobody repairs it afterwards.
+fn is_still_invalid(index: Oid) -> bool {
+    // SAFETY: inside a transaction any OID can be locked, also one that is gone by then.
+    unsafe {
+        let table = pg_sys::IndexGetRelation(index, true);
+        pg_sys::LockRelationOid(table, pg_sys::ShareUpdateExclusiveLock as i32);
+    }
+    IndexState::of(index).is_some_and(|state| !state.valid)
+}
+
+fn set_dead(index: Oid) {
     // SAFETY: the index exists, and its table gets a lock of this transaction; each step needs to see the one before.
     unsafe {
         let table = pg_sys::IndexGetRelation(index, false);
@@ -73,11 +159,6 @@ pub(crate) fn give_up(index: Oid) {
         pg_sys::CacheInvalidateRelcacheByRelid(table);
     }
     LAST.set(statement_hooks::transaction());
-    let name = sqlrun::relation_name(index);
-    pgrx::log!(
-        "multimaster: index \"{name}\" is out of use on this node: a function that it calls fails here; mend the \
-         function, then run REINDEX INDEX on this node"
-    );
 }
 
 /// The same of all indexes of a table that may call functions of users.

@@ -112,6 +112,7 @@ mod other_version;
 mod outdated_rows;
 mod over_time;
 mod overtaken;
+mod own_obstacles;
 mod owners;
 mod partition;
 mod past_the_cluster;
@@ -370,6 +371,8 @@ const GROUPS: &[&[Check]] = &[
     mtmctl_rights::CHECKS,
     moving_out::CHECKS,
     failing::CHECKS,
+    apply_workers::CHECKS,
+    own_obstacles::CHECKS,
     older_state::CHECKS,
     backups::CHECKS,
     partition::CHECKS,

@@ -11,9 +11,10 @@ use super::steps::{
 use super::{Peers, UnderWay, queried_oids, replicate};
 use crate::ddl::generated_names;
 use crate::ddl::permission_checks::{Right, locked};
+use crate::ddl::trusted_constraints::has_own_rows;
 use crate::pg::parse::{elements, oids, tag};
 use crate::pg::spi::Spi;
-use crate::pg::{catalog, compat, proc, sqlrun};
+use crate::pg::{catalog, compat, inheritance, proc, sqlrun};
 use crate::{report, sequences};
 use mtm_logrep::ddl::Statement;
 use pgrx::pg_sys::{self, AlterTableType, NodeTag};
@@ -149,9 +150,40 @@ pub(super) unsafe fn leave_out(table: *const pg_sys::RangeVar, part: *const pg_s
             add_constraint(part);
         }
         pg_sys::CacheInvalidateRelcacheByRelid((*table).rd_id);
+        refuse_own_children(part);
         pg_sys::table_close(part, pg_sys::NoLock as c_int);
         pg_sys::table_close(table, pg_sys::NoLock as c_int);
         pg_sys::CommandCounterIncrement();
+    }
+}
+
+/// The server's ERROR if rows that the origin has not seen refer to the partition.
+///
+/// # Safety
+/// It is open and locked.
+unsafe fn refuse_own_children(part: pg_sys::Relation) {
+    // SAFETY: as `ATDetachCheckNoForeignKeyRefs`; the partition's lock keeps the keys.
+    unsafe {
+        let keys = queried_oids(&format!(
+            "SELECT pg_catalog.unnest(ARRAY[oid, conrelid, conindid]) FROM pg_catalog.pg_constraint \
+             WHERE confrelid = {} AND contype = 'f' AND conparentid <> 0",
+            (*part).rd_id.to_u32()
+        ));
+        for &[key, child, index] in keys.as_chunks().0 {
+            if !inheritance::with_attached(child).into_iter().any(has_own_rows) {
+                continue;
+            }
+            let mut trigger = pg_sys::Trigger {
+                tgname: pg_sys::get_constraint_name(key),
+                tgconstrrelid: (*part).rd_id,
+                tgconstrindid: index,
+                tgconstraint: key,
+                ..Default::default()
+            };
+            let child = pg_sys::table_open(child, pg_sys::ShareLock as c_int);
+            pg_sys::RI_PartitionRemove_Check(&raw mut trigger, child, part);
+            pg_sys::table_close(child, pg_sys::NoLock as c_int);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::Replay;
 use super::prepared_locks::{self, is_prepared_by_user};
+use crate::ddl::temporary_obstacles;
 use crate::health::{self, Cause};
 use crate::pg::bgworker::{self, Caught};
 use crate::pg::{proc, shmem, sqlrun, wal, xact};
@@ -101,7 +102,7 @@ impl Replay {
     /// What the donor has committed must be committed here. As long as it cannot be, this node
     /// stays out of the cluster and says why. `body` is told whether to take its `locks`.
     pub(super) fn until_done(&mut self, locks: bool, mut body: impl FnMut(&mut Self, bool)) {
-        let mut withdrawn = false;
+        let (mut withdrawn, mut may_end_sessions) = (false, true);
         let (mut tries, mut since) = (0, proc::now());
         let (mut failures, began) = (0, since);
         while let Err(caught) = self.with_locks_or_without(locks, &mut body) {
@@ -128,6 +129,9 @@ impl Replay {
                     (tries, since) = (0, proc::now());
                     continue;
                 }
+            }
+            if lasts && removes_obstacle(&caught.sqlstate, &mut may_end_sessions) {
+                continue;
             }
             // Making way cancels whoever is in the way, this process too if it was just waiting.
             if exceeded || tries > 0 || &caught.sqlstate != b"57014" {
@@ -263,6 +267,32 @@ pub fn apply_committed(applier: &mut Applier, gid: &Gid, task: &[u8], done: impl
     }
     commit_record::mark_origin(Lsn(0));
     xact::commit_and(done);
+}
+
+/// Does away with what only this node has, and may have caused this error. `false` if there was nothing.
+/// Sessions are ended once: the cause may be another one, at which an administrator is working.
+fn removes_obstacle(sqlstate: &[u8; 5], may_end_sessions: &mut bool) -> bool {
+    let (is_of_statement, table) = (ddl::failed_statement().is_some(), rows::failing_table());
+    let remove = || match sqlstate {
+        // What an index says of a row.
+        b"54000" | b"23505" | b"23P01" if is_of_statement => {
+            rows::drop_leftovers() || rows::give_up_invalid(0)
+        }
+        b"54000" | b"23505" | b"23P01" => table != 0 && rows::give_up_invalid(table),
+        // Something needs an object, or has its name.
+        b"2BP01" | b"0A000" | b"42710" | b"42723" | b"42P07" if is_of_statement => {
+            let has_removed = rows::drop_leftovers() || temporary_obstacles::drop_orphans();
+            if !has_removed && core::mem::take(may_end_sessions) {
+                temporary_obstacles::end_sessions();
+            }
+            has_removed
+        }
+        _ => false,
+    };
+    bgworker::catching(core::panic::AssertUnwindSafe(remove)).unwrap_or_else(|_| {
+        prepared::abort();
+        false
+    })
 }
 
 /// Does without the functions that may have failed. `false` if there are none, or this node has another trouble.

@@ -155,7 +155,11 @@ fn await_gone(others: &mut [Member], node: NodeId) {
         {
             if proc::now().since(start) > GONE_WITHIN_US {
                 let text = format!("node {} still keeps slot \"{slot}\"", member.id);
-                report::warning(text, "", "It is dropped when nobody uses it any more.");
+                report::warning(
+                    text,
+                    "",
+                    "If it stays when all members are online, run mtm.drop_node() again.",
+                );
                 break;
             }
             proc::wait(None, Some(LOOK_US));

@@ -137,6 +137,8 @@ fn promote_standby(node_id: i32, conninfo: &str) -> i32 {
     make_ready(me, &mut new, lost);
     if members::config().set().contains(lost) {
         super::drop_node::take_out(me, lost);
+        let hint = "Run the same again when all members are online.";
+        members::await_that("all members know", hint, || !members::config().set().contains(lost));
     }
     // It needs a share of its own, and the lost one could not be told.
     let floors = super::sequences::share_anew();

@@ -81,7 +81,7 @@ fn perhaps_acknowledged() -> Vec<String> {
     })
 }
 
-/// An ERROR if something of the cluster is prepared, of which this node knows nothing.
+/// An ERROR if something of the cluster is prepared, of which this node knows nothing; a warning otherwise.
 fn refuse_unknown() {
     const ALL: &str = "SELECT pg_catalog.string_agg(gid, ', ') FROM pg_catalog.pg_prepared_xacts \
          WHERE database = pg_catalog.current_database() AND pg_catalog.starts_with(gid, 'MTM-')";
@@ -94,6 +94,12 @@ fn refuse_unknown() {
             "Try again, or run COMMIT PREPARED for each with application_name = mtm_admin.",
         );
     }
+    // What it has promised without PREPARE is in that log only.
+    report::warning(
+        "this node has not read its log, and may lack the last transactions before its start",
+        "Clients of other nodes may have been told of them.",
+        "",
+    );
 }
 
 fn holders() -> Vec<String> {

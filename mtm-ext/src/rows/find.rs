@@ -36,6 +36,9 @@ pub(super) enum Finder {
     Among(Box<IndexFinder>),
     /// By looking at every row.
     Scan,
+    /// The same for these columns of a replica identity. DROP INDEX CONCURRENTLY takes its index out of use before it waits
+    /// for those who have written.
+    LostKey(Vec<usize>),
 }
 
 pub(super) struct IndexFinder {
@@ -85,6 +88,14 @@ impl Finder {
         // SAFETY: the caller's promise.
         unsafe {
             let index = key_index(rel);
+            let has_lost_key = !target.keys.is_empty()
+                && (*(*rel).rd_rel).relreplident as u8 == pg_sys::REPLICA_IDENTITY_INDEX
+                && pg_sys::RelationGetReplicaIndex(rel) == pg_sys::InvalidOid;
+            if has_lost_key {
+                return Self::LostKey(
+                    target.keys.iter().map(|key| target.columns[*key].at).collect(),
+                );
+            }
             if index == pg_sys::InvalidOid || target.keys.is_empty() {
                 let found = useful_index(rel, lock, target);
                 return found.map_or(Self::Scan, |index| Self::Among(Box::new(index)));
@@ -96,7 +107,7 @@ impl Finder {
 
     /// Whether the columns of a key are enough to find a row.
     pub(super) const fn wants_key_only(&self) -> bool {
-        matches!(self, Self::Index(_))
+        matches!(self, Self::Index(_) | Self::LostKey(_))
     }
 
     /// Closes what is open; locks stay.
@@ -136,6 +147,7 @@ impl Finder {
                     finder.among(wanted, found, compared)
                 }
                 Self::Among(_) | Self::Scan => keyless_scan::next(rel, wanted, found, compared),
+                Self::LostKey(key) => keyless_scan::next(rel, wanted, found, key),
             }
         };
         match answer {

@@ -90,6 +90,7 @@ pub(super) unsafe fn written(rel: pg_sys::Relation, slot: *mut pg_sys::TupleTabl
             return;
         };
         let hash = passed.hash(slot);
+        passed.make_room();
         passed.remember(hash, (*slot).tts_tid);
         TABLES.with_borrow_mut(|tables| tables.insert(table, passed));
     }
@@ -126,11 +127,15 @@ pub(super) unsafe fn next(
 }
 
 impl Passed {
-    fn remember(&mut self, hash: Hash, tid: pg_sys::ItemPointerData) {
+    /// Not within a stretch: nobody has looked among its first rows yet.
+    fn make_room(&mut self) {
         if self.rows.len() >= MOST {
             self.heads.clear();
             self.rows.clear();
         }
+    }
+
+    fn remember(&mut self, hash: Hash, tid: pg_sys::ItemPointerData) {
         let place = self.rows.len() as u32;
         let before = self.heads.insert(hash, place).unwrap_or(END);
         let number = self.rows.get(before as usize).map_or(0, |row| row.number) + 1;
@@ -276,6 +281,7 @@ impl Passed {
             if self.next >= blocks {
                 return false;
             }
+            self.make_room();
             let end = self.next.saturating_add(STRETCH).min(blocks);
             let (mut first, mut last) = (place(self.next, 1), place(end - 1, u16::MAX));
             let mut dirty = xact::dirty_snapshot();

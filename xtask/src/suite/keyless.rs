@@ -2,6 +2,7 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::concurrently::{comes_true, during};
 use super::failing::all_are_online;
 use super::on_the_side::owner;
 use crate::server::DATABASE;
@@ -13,6 +14,8 @@ checks!("keyless":
     identity_until_there_is_a_key,
     identity_that_was_asked_for,
     many_rows_in_any_order,
+    more_rows_than_a_peer_remembers,
+    changed_just_before_the_key_goes,
     equal_rows_are_interchangeable,
     dropped_and_created_at_once,
     equal_in_other_bytes,
@@ -283,4 +286,48 @@ fn whatever_the_database_has_set(a: &Arena) -> Result<()> {
     configure(&["RESET extra_float_digits", "RESET DateStyle", "RESET TimeZone"])?;
     deleted?;
     a.expect("SELECT f.v, t.v = '{2014-10-25 21:30+00}' FROM k_sets.f, k_sets.t", "{1.1},t")
+}
+
+/// That is two million, and it reads some thousand at a time.
+fn more_rows_than_a_peer_remembers(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE k_huge(id int) WITH (autovacuum_enabled = off)")?;
+    for id in a.ids() {
+        super::failing::admin(a, id)?
+            .run("INSERT INTO k_huge SELECT generate_series(1, 2010000)")?;
+    }
+    let deleted = a.run(1, "DELETE FROM k_huge WHERE id IN (1, 1999999)");
+    let left = a.expect("SELECT count(*) FROM k_huge", "2009998");
+    a.run(1, "DROP TABLE k_huge")?;
+    deleted.and(left)
+}
+
+/// The index is invalid at once, and the writer's rows have nothing but its columns.
+fn changed_just_before_the_key_goes(a: &Arena) -> Result<()> {
+    for other_key in ["", "PRIMARY KEY"] {
+        a.run(
+            1,
+            &format!(
+                "CREATE TABLE k_loses(v int {other_key}, k int NOT NULL); CREATE UNIQUE INDEX k_lost ON k_loses(k);
+                 ALTER TABLE k_loses REPLICA IDENTITY USING INDEX k_lost;
+                 INSERT INTO k_loses SELECT -g, g FROM generate_series(1, 4) g"
+            ),
+        )?;
+        let writer = a.on(1)?;
+        writer.run(
+            "BEGIN; DELETE FROM k_loses WHERE k = 1; UPDATE k_loses SET v = 20 WHERE k = 2;
+             UPDATE k_loses SET k = 30 WHERE k = 3; UPDATE k_loses SET v = 30 WHERE k = 30",
+        )?;
+        let is_invalid =
+            "SELECT NOT indisvalid FROM pg_index WHERE indexrelid = 'k_lost'::regclass";
+        during(a, 1, "DROP INDEX CONCURRENTLY k_lost", move || {
+            a.ids().into_iter().try_for_each(|id| comes_true(a, id, is_invalid))?;
+            Ok(writer.run("COMMIT").map(drop)?)
+        })??;
+        a.expect(
+            "SELECT string_agg(k || ':' || v, ' ' ORDER BY k) FROM k_loses",
+            "2:20 4:-4 30:30",
+        )?;
+        a.run(1, "DROP TABLE k_loses")?;
+    }
+    Ok(())
 }

@@ -385,6 +385,12 @@ fn apply(
     applier.finish();
     EFFECT.set(None);
     rows::leave_row();
+    if schema_changed {
+        // What a superuser's call has left may wait for locks: within PREPARE it would hold up the next generation.
+        commit_record::mark_origin(mtm_core::Lsn(0));
+        xact::fire_deferred();
+        commit_record::mark_rows_of(origin);
+    }
     let notifications = applier.notifications();
     notify::check(&notifications);
     let work = applier.work();

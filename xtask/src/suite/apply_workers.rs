@@ -3,16 +3,17 @@
 use super::arena::Arena;
 use super::checks;
 use super::failing::{admin, all_are_online, said_since, stays_out};
-use super::failover::GO_ON_WITHIN;
+use super::failover::{GO_ON_WITHIN, go_on_without};
 use super::load::{Plan, under_load};
 use crate::server::DATABASE;
 use crate::wait::until;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::PermissionsExt;
 
 checks!("apply_workers":
     their_memory_ends_with_them,
     a_locked_catalog_only_delays_a_prepare,
+    a_deferred_trigger_holds_up_no_generation,
     no_memory_for_one,
     a_wrong_setting_is_reloaded,
 );
@@ -141,4 +142,36 @@ fn a_wrong_setting_is_reloaded(a: &Arena) -> Result<()> {
     admin(a, 2)?.run("SELECT pg_reload_conf()")?;
     ensure!(said_since(node, from, "PANIC")? == 0, "the server has crashed");
     reloaded?.0.witness.check(a, "aw_busy")
+}
+
+/// Nothing that may wait comes between a node's leave to prepare and its vote.
+fn a_deferred_trigger_holds_up_no_generation(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE aw_called(id int); CREATE TABLE aw_gate();
+         CREATE FUNCTION aw_looks() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM FROM public.aw_gate; RETURN NULL; END';
+         CREATE CONSTRAINT TRIGGER later AFTER INSERT ON aw_called INITIALLY DEFERRED
+           FOR EACH ROW EXECUTE FUNCTION aw_looks();
+         CREATE FUNCTION aw_call() RETURNS void LANGUAGE sql AS 'INSERT INTO aw_called VALUES (1)'",
+    )?;
+    let (caller, holder) = (a.on(1)?, admin(a, 2)?);
+    caller.run("SET multimaster.remote_functions = aw_call")?;
+    holder.run("BEGIN; LOCK aw_gate")?;
+    let waits =
+        "SELECT count(*) FROM pg_locks WHERE relation = 'aw_gate'::regclass AND NOT granted";
+    // Either outcome will do for the call.
+    let (called, went_on) = Arena::both(
+        || caller.run("SELECT aw_call()"),
+        move || {
+            until("the trigger waits", GO_ON_WITHIN, || {
+                Ok((holder.one(waits)? != "0").then_some(()))
+            })?;
+            a.cluster.node(3)?.kill()?;
+            go_on_without(a, 3)
+        },
+    );
+    a.cluster.node(3)?.start()?;
+    all_are_online(a)?;
+    went_on.with_context(|| format!("the call: {called:?}"))?;
+    a.same("SELECT count(*) FROM aw_called").map(drop)
 }

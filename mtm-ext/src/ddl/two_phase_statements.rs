@@ -62,6 +62,8 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, top_level: bool) ->
     let Some(name) = name else { return Course::Server };
     // SAFETY: as the server does before both statements.
     unsafe { pg_sys::PreventInTransactionBlock(top_level, what.as_ptr()) };
+    // SAFETY: of a transaction that has only this statement. A safe snapshot may wait for the one that is to end.
+    unsafe { pg_sys::XactDeferrable = false };
     let find = || (callbacks().find_prepared)(&name, decree);
     let found = find().or_else(|| {
         // The server looks by the name, under which a worker may prepare at any time. But one that is there before and after

@@ -37,6 +37,8 @@ pub fn in_transaction<R>(body: impl FnOnce() -> R) -> R {
     unsafe {
         pg_sys::SetCurrentStatementStartTimestamp();
         pg_sys::StartTransactionCommand();
+        // By a client's defaults it might wait for others, who wait for it.
+        pg_sys::XactDeferrable = false;
         pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot());
         let result = with_own_names(body);
         if pg_sys::ActiveSnapshotSet() {

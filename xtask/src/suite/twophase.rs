@@ -23,6 +23,7 @@ checks!("twophase":
     nothing_written,
     finished_on_another_node,
     only_its_owner_ends_it,
+    ended_by_who_defers_his_snapshots,
     operators_of_users_decide_nothing,
     one_name_on_two_nodes_at_once,
     two_ends_at_once,
@@ -488,4 +489,19 @@ fn one_of_this_node_alone_is_ended_here(a: &Arena) -> Result<()> {
     elsewhere.run(end)?;
     ensure!(refused.state == "0A000", "{refused}");
     Ok(())
+}
+
+/// A safe snapshot would wait for the very transaction. One server takes none.
+fn ended_by_who_defers_his_snapshots(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE tp_defers(id int PRIMARY KEY)")?;
+    let session = a.on(1)?.patience(Duration::from_secs(20));
+    session.run("SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ ONLY, DEFERRABLE")?;
+    for (id, end) in ["COMMIT", "ROLLBACK"].iter().enumerate() {
+        let write = format!("INSERT INTO tp_defers VALUES ({id})");
+        a.on(1)?.run(&format!(
+            "BEGIN ISOLATION LEVEL SERIALIZABLE; {write}; PREPARE TRANSACTION 'user-defers'"
+        ))?;
+        session.run(&format!("{end} PREPARED 'user-defers'"))?;
+    }
+    a.expect("TABLE tp_defers", "0")
 }

@@ -50,8 +50,6 @@ unsafe extern "C-unwind" {
     pub fn enable_timeout_at(id: TimeoutId, end: pg_sys::TimestampTz);
     /// `utils/timeout.h`: when this timeout was to end last, 0 if never.
     pub fn get_timeout_finish_time(id: TimeoutId) -> pg_sys::TimestampTz;
-    /// `utils/timeout.h`: when this timeout was begun last, 0 if never.
-    pub fn get_timeout_start_time(id: TimeoutId) -> pg_sys::TimestampTz;
 
     /// `libpq/be-fsstubs.h`: closes all descriptors of large objects.
     pub fn AtEOXact_LargeObject(commits: bool);

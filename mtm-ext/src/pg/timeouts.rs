@@ -1,21 +1,57 @@
 //! The session's `lock_timeout` and `statement_timeout`, for waits that the server does not know.
 
 use super::compat::server::STATEMENT_TIMEOUT;
-use super::{compat, sys};
+use super::{compat, sys, unguarded};
 use core::cell::Cell;
 use pgrx::pg_sys;
 
-thread_local! {
-    /// When the first transaction began of a statement that has several, as a procedure.
-    static FIRST: Cell<Option<pg_sys::TimestampTz>> = const { Cell::new(None) };
+/// The server's clock for the client's statement, which it stops before the commit of one outside a block, or of COMMIT.
+#[derive(Clone, Copy)]
+enum Clock {
+    /// So many microseconds were left at the end of the last statement. The client may take his time until his Sync.
+    Left(i64),
+    /// The commit has begun, and must end by then.
+    Until(pg_sys::TimestampTz),
 }
 
-/// The running transaction is committed or rolled back.
+thread_local! {
+    static CLOCK: Cell<Option<Clock>> = const { Cell::new(None) };
+}
+
+/// When the server's clock is to ring, if it runs.
+fn running_until() -> Option<pg_sys::TimestampTz> {
+    // SAFETY: a timeout that the server has registered.
+    unsafe {
+        unguarded::get_timeout_active(STATEMENT_TIMEOUT)
+            .then(|| sys::get_timeout_finish_time(STATEMENT_TIMEOUT))
+    }
+}
+
+fn now() -> pg_sys::TimestampTz {
+    // SAFETY: reads the system's clock.
+    unsafe { pg_sys::GetCurrentTimestamp() }
+}
+
+/// A statement has ended well, the client's or one within that.
+#[inline]
+pub fn statement_ended() {
+    match running_until() {
+        Some(end) => CLOCK.set(Some(Clock::Left(end - now()))),
+        // Deferred triggers run after the server has stopped it.
+        None if CLOCK.get().is_some() && !is_in_trigger() => CLOCK.set(None),
+        None => {}
+    }
+}
+
+#[cold]
+fn is_in_trigger() -> bool {
+    // SAFETY: the server's function, which has no arguments and returns an integer.
+    unsafe { pgrx::direct_function_call::<i32>(pg_sys::pg_trigger_depth, &[]) != Some(0) }
+}
+
+/// The running transaction has ended.
 pub fn transaction_ended() {
-    // SAFETY: variables of this process.
-    let (goes_on, begun) =
-        unsafe { (!pg_sys::ActivePortal.is_null(), pg_sys::GetCurrentTransactionStartTimestamp()) };
-    FIRST.set(goes_on.then(|| FIRST.get().unwrap_or(begun)));
+    CLOCK.set(None);
 }
 
 /// `lock_timeout` in microseconds, if there is one.
@@ -30,41 +66,28 @@ pub fn deadlock_us() -> u64 {
     in_us(unsafe { pg_sys::DeadlockTimeout }).unwrap_or(1_000_000)
 }
 
-/// Microseconds until the client's statement has lasted for `statement_timeout`; 0 if it has, `None`
-/// if there is no limit. The server stops its own clock before a statement's end, and so before the
-/// commit of a statement outside a block, or of COMMIT.
+/// When the client's statement has lasted for `statement_timeout`, its commit included; `None` if there is no limit.
+fn statement_end() -> Option<pg_sys::TimestampTz> {
+    running_until().or_else(|| {
+        let end = match CLOCK.get()? {
+            Clock::Left(us) => now() + us,
+            Clock::Until(end) => end,
+        };
+        CLOCK.set(Some(Clock::Until(end)));
+        Some(end)
+    })
+}
+
+/// Microseconds until then; 0 if it has.
 pub fn statement_left_us() -> Option<u64> {
-    // SAFETY: a setting, and times that this process has noted.
-    let (limit, begun, transaction, now) = unsafe {
-        (
-            pg_sys::StatementTimeout,
-            sys::get_timeout_start_time(STATEMENT_TIMEOUT),
-            pg_sys::GetCurrentTransactionStartTimestamp(),
-            pg_sys::GetCurrentTimestamp(),
-        )
-    };
-    // One of an earlier statement: this one began without a limit.
-    if begun < FIRST.get().unwrap_or(transaction) {
-        return None;
-    }
-    let lasted = u64::try_from(now - begun).unwrap_or(0);
-    // A statement that is executed again has begun its clock anew, with the old end.
-    // SAFETY: a time that this process has noted.
-    let left = u64::try_from(unsafe { sys::get_timeout_finish_time(STATEMENT_TIMEOUT) } - now)
-        .unwrap_or(0);
-    in_us(limit).map(|limit| limit.saturating_sub(lasted).min(left))
+    statement_end().map(|end| u64::try_from(end - now()).unwrap_or(0))
 }
 
 /// Lets the server's clock for the client's statement go on, if it had one. Before its transaction has ended.
 pub fn resume_statement() {
-    if statement_left_us().is_some() {
-        // SAFETY: a timeout that the server has registered, and the time that it has noted for it.
-        unsafe {
-            sys::enable_timeout_at(
-                STATEMENT_TIMEOUT,
-                sys::get_timeout_finish_time(STATEMENT_TIMEOUT),
-            )
-        }
+    if let Some(end) = statement_end() {
+        // SAFETY: a timeout that the server has registered.
+        unsafe { sys::enable_timeout_at(STATEMENT_TIMEOUT, end) }
     }
 }
 

@@ -22,6 +22,8 @@ unsafe extern "C-unwind" {
     pub fn SetUserIdAndSecContext(user: Oid, context: core::ffi::c_int);
     /// `miscadmin.h`.
     pub fn InSecurityRestrictedOperation() -> bool;
+    /// `utils/timeout.h`.
+    pub fn get_timeout_active(id: super::sys::TimeoutId) -> bool;
     /// `replication/logicalworker.h`.
     pub fn IsLogicalWorker() -> bool;
     /// `storage/latch.h`.

@@ -93,6 +93,7 @@ extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
             super::upserts::forget();
             unmark_replicable();
             sequences::transaction_prepared();
+            timeouts::transaction_ended();
             ddl::transaction_ended();
             ddl::lock_holders::transaction_ended();
             (callbacks().rows_released)();

@@ -190,6 +190,7 @@ unsafe fn run_utility(call: next_hook::Utility) {
         next_hook::utility(PREVIOUS_UTILITY, call);
     }
     advisory::statement_ended();
+    timeouts::statement_ended();
 }
 
 #[pgrx::pg_guard]
@@ -239,6 +240,7 @@ unsafe fn run_checked(desc: *mut pg_sys::QueryDesc, wanted: compat::Wanted) {
         upserts::query_ends(afterwards);
     }
     advisory::statement_ended();
+    timeouts::statement_ended();
 }
 
 /// How many rows this query is being run for, if that is known: 0 for all, or those that a cursor fetches at once.

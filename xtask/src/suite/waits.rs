@@ -3,6 +3,7 @@
 
 use super::arena::{Arena, is_retryable};
 use super::checks;
+use super::raw_client::RawClient;
 use super::row_waits::{table, while_shows};
 use crate::cluster::Kind;
 use crate::session::{Session, SqlError};
@@ -20,6 +21,7 @@ checks!("waits":
     a_late_answer_is_no_lock,
     statement_timeout_ends_a_commit,
     also_the_last_one_of_a_procedure,
+    but_only_as_the_server_counts,
 );
 
 /// Two transactions of node 1 that meet on the other nodes only, and there in different orders: on node
@@ -280,4 +282,41 @@ fn also_the_last_one_of_a_procedure(a: &Arena) -> Result<()> {
         ensure!(ended.as_ref().is_err_and(|error| error.state == "57014"), "{code}: {ended:?}");
     }
     Ok(())
+}
+
+/// Its clock does not run between statements, nor after it has rung; a statement does not change its own limit.
+fn but_only_as_the_server_counts(a: &Arena) -> Result<()> {
+    // Too many for the votes to be there at the first look.
+    const WRITE: &str = "INSERT INTO w_counted SELECT generate_series(1, 2000)";
+    a.run(1, "CREATE TABLE w_counted(id int)")?;
+    let session = a.on(1)?;
+    for (limit, script) in [
+        (
+            "2s",
+            format!(
+                "SET statement_timeout = 0; {WRITE}; SELECT pg_sleep(2); SET statement_timeout = '2s'"
+            ),
+        ),
+        ("60s", format!("DO $$ BEGIN SET LOCAL statement_timeout = 1; {WRITE}; END $$")),
+        (
+            "200ms",
+            format!(
+                "DO $$ BEGIN PERFORM pg_sleep(60); EXCEPTION WHEN query_canceled THEN {WRITE}; END $$"
+            ),
+        ),
+    ] {
+        session.run(&format!("SET statement_timeout = '{limit}'"))?;
+        session.run(&script)?;
+    }
+    let (port, patience) = (a.cluster.node(1)?.port, Duration::from_secs(20));
+    let mut client = RawClient::connect(port, &["statement_timeout", "2s"], patience)?;
+    client.send(Some(b'P'), format!("\0{WRITE}\0\0\0").as_bytes())?;
+    for (kind, body) in [(b'B', &[0; 8][..]), (b'E', &[0; 5]), (b'H', b"")] {
+        client.send(Some(kind), body)?;
+    }
+    client.until(b'C')?;
+    std::thread::sleep(Duration::from_secs(2));
+    client.send(Some(b'S'), b"")?;
+    client.until(b'Z')?;
+    a.expect("SELECT count(*) FROM w_counted", "8000")
 }

@@ -446,10 +446,10 @@ fn a_held_cursor_goes_with_its_transaction(a: &Arena) -> Result<()> {
 fn after_a_block_that_has_failed(a: &Arena) -> Result<()> {
     table(a, "str_next")?;
     let session = client(a)?;
-    let work = || -> Result<u64> {
+    let work = || -> Result<_> {
         session.refused("BEGIN; SELECT 1 / 0")?;
         session.run("ROLLBACK")?;
-        Ok(session.execute("UPDATE str_next SET n = n + 1 WHERE id = 1", &[])?)
+        Ok(session.run("UPDATE str_next SET n = n + 1 WHERE id = 1")?)
     };
     loses(a, "str_next", "UPDATE str_next SET n = 10", work)??;
     a.expect("SELECT n FROM str_next WHERE id = 1", "11")

@@ -103,8 +103,10 @@ unsafe fn disown(object @ (class, oid): Object) {
 /// The object exists.
 pub(super) unsafe fn remove((class, oid): Object) {
     let address = pg_sys::ObjectAddress { classId: class, objectId: oid, objectSubId: 0 };
-    let flags =
-        (pg_sys::PERFORM_DELETION_INTERNAL | pg_sys::PERFORM_DELETION_QUIETLY).cast_signed();
+    let flags = (pg_sys::PERFORM_DELETION_INTERNAL
+        | pg_sys::PERFORM_DELETION_QUIETLY
+        | pg_sys::PERFORM_DELETION_SKIP_EXTENSIONS)
+        .cast_signed();
     // SAFETY: the caller's promise; the server locks what it deletes.
     unsafe {
         pg_sys::performDeletion(&raw const address, pg_sys::DropBehavior::DROP_CASCADE, flags)

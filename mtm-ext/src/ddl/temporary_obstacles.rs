@@ -65,12 +65,11 @@ fn user(schema: Oid) -> Option<i32> {
     // SAFETY: the server's array of processes is there for ever, and it reads these fields without a lock, too.
     unsafe {
         let all = &*pg_sys::ProcGlobal;
-        let mut all = (0..all.allProcCount as usize).map(|at| all.allProcs.add(at));
-        let has = |one: &*mut pg_sys::PGPROC| {
-            (**one).pid != 0
-                && (**one).databaseId == pg_sys::MyDatabaseId
-                && (**one).tempNamespaceId == schema
-        };
-        all.find(has).map(|one| (*one).pid)
+        (0..all.allProcCount as usize).find_map(|at| {
+            let one = all.allProcs.add(at);
+            let has = (*one).databaseId == pg_sys::MyDatabaseId && (*one).tempNamespaceId == schema;
+            let pid = (*one).pid;
+            (has && proc::lives(at as proc::ProcNo, pid)).then_some(pid)
+        })
     }
 }

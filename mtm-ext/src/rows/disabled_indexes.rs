@@ -75,16 +75,16 @@ pub(crate) fn give_up(index: Oid) {
     );
 }
 
-/// Takes the invalid indexes of a table out of use, or with 0 those of all; returns whether there was one. Each node begins
+/// Takes the invalid indexes of a table out of use, or with 0 those that an error has `said`; returns whether there was one. Each node begins
 /// and ceases to write to such an index by itself, so the others may have committed what it refuses.
-pub fn give_up_invalid(table: u32) -> bool {
+pub fn give_up_invalid(table: u32, said: &str) -> bool {
     const INVALID: &str = "SELECT indexrelid FROM pg_catalog.pg_index \
          JOIN pg_catalog.pg_class AS c ON c.oid = indexrelid \
          WHERE ($1 IS NULL OR indrelid = $1) AND indislive AND NOT indisvalid AND relkind = 'i' AND relpersistence <> 't'";
     xact::act_as_worker();
     sqlrun::in_transaction(|| {
         let mut found = indexes(INVALID, table.into());
-        found.retain(|index| is_still_invalid(*index));
+        found.retain(|index| (table != 0 || is_named(*index, said)) && is_still_invalid(*index));
         for index in &found {
             set_dead(*index);
             let name = sqlrun::relation_name(*index);
@@ -98,8 +98,8 @@ pub fn give_up_invalid(table: u32) -> bool {
 }
 
 /// Drops what a failed REINDEX CONCURRENTLY has left, which only this node has: it may need what the others have dropped.
-/// Returns whether there was any.
-pub fn drop_leftovers() -> bool {
+/// Only what an error has `said`. Returns whether there was any.
+pub fn drop_leftovers(said: &str) -> bool {
     const LEFT: &str = "SELECT indexrelid FROM pg_catalog.pg_index \
          JOIN pg_catalog.pg_class AS c ON c.oid = indexrelid \
          WHERE ($1 IS NULL OR indrelid = $1) AND NOT indisvalid AND relkind = 'i' AND relpersistence <> 't' \
@@ -107,7 +107,7 @@ pub fn drop_leftovers() -> bool {
     xact::act_as_worker();
     sqlrun::in_transaction(|| {
         let mut found = indexes(LEFT, pg_sys::InvalidOid);
-        found.retain(|index| is_still_invalid(*index));
+        found.retain(|index| is_named(*index, said) && is_still_invalid(*index));
         for index in &found {
             let name = sqlrun::relation_name(*index);
             let object = pg_sys::ObjectAddress {
@@ -133,6 +133,15 @@ pub fn drop_leftovers() -> bool {
             );
         }
         !found.is_empty()
+    })
+}
+
+/// In whatever language.
+fn is_named(index: Oid, text: &str) -> bool {
+    let name = sqlrun::relation_name(index);
+    let goes_on = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    text.match_indices(&name).any(|(at, _)| {
+        !text[..at].ends_with(goes_on) && !text[at + name.len()..].starts_with(goes_on)
     })
 }
 

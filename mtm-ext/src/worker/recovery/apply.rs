@@ -130,7 +130,7 @@ impl Replay {
                     continue;
                 }
             }
-            if lasts && removes_obstacle(&caught.sqlstate, &mut may_end_sessions) {
+            if lasts && removes_obstacle(&caught, &mut may_end_sessions) {
                 continue;
             }
             // Making way cancels whoever is in the way, this process too if it was just waiting.
@@ -271,17 +271,18 @@ pub fn apply_committed(applier: &mut Applier, gid: &Gid, task: &[u8], done: impl
 
 /// Does away with what only this node has, and may have caused this error. `false` if there was nothing.
 /// Sessions are ended once: the cause may be another one, at which an administrator is working.
-fn removes_obstacle(sqlstate: &[u8; 5], may_end_sessions: &mut bool) -> bool {
+fn removes_obstacle(caught: &Caught, may_end_sessions: &mut bool) -> bool {
     let (is_of_statement, table) = (ddl::failed_statement().is_some(), rows::failing_table());
-    let remove = || match sqlstate {
+    let said = format!("{} {}", caught.message, caught.detail);
+    let remove = || match &caught.sqlstate {
         // What an index says of a row.
         b"54000" | b"23505" | b"23P01" if is_of_statement => {
-            rows::drop_leftovers() || rows::give_up_invalid(0)
+            rows::drop_leftovers(&said) || rows::give_up_invalid(0, &said)
         }
-        b"54000" | b"23505" | b"23P01" => table != 0 && rows::give_up_invalid(table),
+        b"54000" | b"23P01" => rows::give_up_invalid(table, &said),
         // Something needs an object, or has its name.
         b"2BP01" | b"0A000" | b"42710" | b"42723" | b"42P07" if is_of_statement => {
-            let has_removed = rows::drop_leftovers() || temporary_obstacles::drop_orphans();
+            let has_removed = rows::drop_leftovers(&said) || temporary_obstacles::drop_orphans();
             if !has_removed && core::mem::take(may_end_sessions) {
                 temporary_obstacles::end_sessions();
             }

@@ -15,6 +15,7 @@ checks!("renames":
     of_a_type_that_gets_other_fields,
     of_a_value_under_an_old_snapshot,
     of_a_value_beside_a_refresh,
+    of_what_takes_its_types_along,
     constraints_of_domains,
 );
 
@@ -155,4 +156,23 @@ fn constraints_of_domains(a: &Arena) -> Result<()> {
         session.run("DISCARD TEMP")?;
     }
     a.expect("SELECT count(*) FROM pg_constraint WHERE conname = 'rn_after'", "2")
+}
+
+/// A relation has a type of its name, and an extension moves with all of its own.
+fn of_what_takes_its_types_along(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE SCHEMA rn_there; CREATE SCHEMA rn_here; CREATE EXTENSION isn SCHEMA rn_here;
+         CREATE TABLE rn_street(n int); CREATE VIEW rn_town AS SELECT 1 AS n;
+         CREATE TABLE rn_address(id serial PRIMARY KEY, street rn_street[], town rn_town, book rn_here.isbn)",
+    )?;
+    for rename in [
+        "ALTER TABLE rn_street RENAME TO rn_road",
+        "ALTER VIEW rn_town SET SCHEMA rn_there",
+        "ALTER EXTENSION isn SET SCHEMA rn_there",
+    ] {
+        super::value_waits::follows(a, "INSERT INTO rn_address DEFAULT VALUES", rename)?;
+    }
+    a.expect("SELECT count(*) FROM rn_address", "3")?;
+    a.run(1, "DROP TABLE rn_address; DROP SCHEMA rn_here, rn_there CASCADE").map(drop)
 }

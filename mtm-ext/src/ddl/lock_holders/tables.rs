@@ -186,10 +186,15 @@ impl Tables {
                 NodeTag::T_RenameStmt => {
                     let rename = &*stmt.cast::<pg_sys::RenameStmt>();
                     self.columns(rename.renameType, rename.object, NAMES);
+                    self.row_type(rename.renameType, rename.relation);
                 }
                 NodeTag::T_AlterObjectSchemaStmt => {
                     let alter = &*stmt.cast::<pg_sys::AlterObjectSchemaStmt>();
                     self.columns(alter.objectType, alter.object, NAMES);
+                    self.row_type(alter.objectType, alter.relation);
+                    if alter.objectType == ObjectType::OBJECT_EXTENSION {
+                        self.types_of_extension(alter.object.cast());
+                    }
                 }
                 NodeTag::T_AlterTableStmt if moves_fields(stmt) => {
                     self.with_rows_of(look_up((*stmt.cast::<pg_sys::AlterTableStmt>()).relation));
@@ -460,6 +465,38 @@ impl Tables {
                 }
             }
         }
+    }
+
+    /// The same of the row type that has the name of a relation.
+    ///
+    /// # Safety
+    /// `name` is what the parser makes for this kind.
+    unsafe fn row_type(&mut self, kind: ObjectType::Type, name: *const pg_sys::RangeVar) {
+        use ObjectType::{
+            OBJECT_FOREIGN_TABLE, OBJECT_INDEX, OBJECT_MATVIEW, OBJECT_TABLE, OBJECT_VIEW,
+        };
+        // ALTER INDEX renames a table, too.
+        if [OBJECT_TABLE, OBJECT_VIEW, OBJECT_MATVIEW, OBJECT_FOREIGN_TABLE, OBJECT_INDEX]
+            .contains(&kind)
+        {
+            // SAFETY: the caller's promise; a cache look-up, which gives 0 for what is missing or has none.
+            self.with_columns_of(unsafe { pg_sys::get_rel_type_id(look_up(name)) }, NAMES);
+        }
+    }
+
+    /// The same of the types that move with an extension.
+    ///
+    /// # Safety
+    /// A name of the parser.
+    unsafe fn types_of_extension(&mut self, name: *const pg_sys::String) {
+        // SAFETY: the caller's promise; a look-up that gives 0 for what is missing.
+        let extension = unsafe { pg_sys::get_extension_oid((*name).sval, true) }.to_u32();
+        let types = crate::ddl::concurrently::queried_oids(&format!(
+            "SELECT coalesce(reltype, objid) FROM pg_catalog.pg_depend \
+             LEFT JOIN pg_catalog.pg_class AS c ON (classid, objid) = (1259, c.oid) \
+             WHERE (refclassid, refobjid) = (3079, {extension}) AND deptype = 'e' AND classid IN (1247, 1259)"
+        ));
+        types.into_iter().for_each(|of| self.with_columns_of(of, NAMES));
     }
 
     /// The same of a type that was found, if it is this user's.

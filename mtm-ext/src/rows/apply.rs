@@ -468,7 +468,7 @@ impl Applier {
         unsafe {
             self.store_wanted(&mut open, table, Some(old), None);
             // What was committed later may have changed an equal row, and would choose this one here.
-            let has_key = open.finder.as_ref().is_some_and(Finder::wants_key_only);
+            let has_key = matches!(open.finder, Some(Finder::Index(_)));
             if self.is_committed && !has_key && strength <= Strength::Share {
                 return self.row_ends(table, open);
             }

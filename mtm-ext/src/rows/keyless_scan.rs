@@ -89,9 +89,11 @@ pub(super) unsafe fn written(rel: pg_sys::Relation, slot: *mut pg_sys::TupleTabl
         let Some(mut passed) = TABLES.with_borrow_mut(|tables| tables.remove(&table)) else {
             return;
         };
-        let hash = passed.hash(slot);
-        passed.make_room();
-        passed.remember(hash, (*slot).tts_tid);
+        // To make room now would lose the stretch that is at hand. Who needs this row reads the table again.
+        if passed.rows.len() < MOST {
+            let hash = passed.hash(slot);
+            passed.remember(hash, (*slot).tts_tid);
+        }
         TABLES.with_borrow_mut(|tables| tables.insert(table, passed));
     }
 }
@@ -127,14 +129,6 @@ pub(super) unsafe fn next(
 }
 
 impl Passed {
-    /// Not within a stretch: nobody has looked among its first rows yet.
-    fn make_room(&mut self) {
-        if self.rows.len() >= MOST {
-            self.heads.clear();
-            self.rows.clear();
-        }
-    }
-
     fn remember(&mut self, hash: Hash, tid: pg_sys::ItemPointerData) {
         let place = self.rows.len() as u32;
         let before = self.heads.insert(hash, place).unwrap_or(END);
@@ -281,7 +275,11 @@ impl Passed {
             if self.next >= blocks {
                 return false;
             }
-            self.make_room();
+            // Not within a stretch: nobody has looked among its first rows yet.
+            if self.rows.len() >= MOST {
+                self.heads.clear();
+                self.rows.clear();
+            }
             let end = self.next.saturating_add(STRETCH).min(blocks);
             let (mut first, mut last) = (place(self.next, 1), place(end - 1, u16::MAX));
             let mut dirty = xact::dirty_snapshot();

@@ -290,15 +290,18 @@ fn whatever_the_database_has_set(a: &Arena) -> Result<()> {
 
 /// That is two million, and it reads some thousand at a time.
 fn more_rows_than_a_peer_remembers(a: &Arena) -> Result<()> {
+    const PATIENCE: Duration = Duration::from_secs(240);
     a.run(1, "CREATE TABLE k_huge(id int) WITH (autovacuum_enabled = off)")?;
     for id in a.ids() {
-        super::failing::admin(a, id)?
-            .run("INSERT INTO k_huge SELECT generate_series(1, 2010000)")?;
+        let fill = "INSERT INTO k_huge SELECT generate_series(1, 2010000)";
+        super::failing::admin(a, id)?.patience(PATIENCE).run(fill)?;
     }
-    let deleted = a.run(1, "DELETE FROM k_huge WHERE id IN (1, 1999999)");
-    let left = a.expect("SELECT count(*) FROM k_huge", "2009998");
+    let change = "UPDATE k_huge SET id = -id WHERE id = 1 OR id BETWEEN 1999001 AND 2002000";
+    let changed = a.on(1)?.patience(PATIENCE).run(change);
+    let left = a.expect("SELECT count(*) FROM k_huge WHERE id < 0", "3001");
     a.run(1, "DROP TABLE k_huge")?;
-    deleted.and(left)
+    changed?;
+    left
 }
 
 /// The index is invalid at once, and the writer's rows have nothing but its columns.

@@ -52,6 +52,8 @@ pub(super) unsafe fn before(pstmt: *mut pg_sys::PlannedStmt, top_level: bool) ->
     let (decree, what) = match kind {
         TRANS_STMT_PREPARE if top_level && xact::in_sound_block() => {
             let Some(name) = name else { return Course::Server };
+            // The nodes vote within this statement, which may have another limit than the last.
+            crate::pg::timeouts::statement_ended();
             (callbacks().before_prepare)(name);
             return Course::Prepare;
         }

@@ -37,16 +37,23 @@ fn now() -> pg_sys::TimestampTz {
 pub fn statement_ended() {
     match running_until() {
         Some(end) => CLOCK.set(Some(Clock::Left(end - now()))),
-        // Deferred triggers run after the server has stopped it.
-        None if CLOCK.get().is_some() && !is_in_trigger() => CLOCK.set(None),
+        None if CLOCK.get().is_some() && !may_be_of_commit() => CLOCK.set(None),
         None => {}
     }
 }
 
+/// What a commit runs after the server has stopped its clock: deferred triggers, cursors WITH HOLD, queries of ours.
 #[cold]
-fn is_in_trigger() -> bool {
-    // SAFETY: the server's function, which has no arguments and returns an integer.
-    unsafe { pgrx::direct_function_call::<i32>(pg_sys::pg_trigger_depth, &[]) != Some(0) }
+fn may_be_of_commit() -> bool {
+    // SAFETY: the portal that is running, and the server's function, which has no arguments and returns an integer.
+    unsafe {
+        let is_held = |portal: &pg_sys::PortalData| {
+            portal.cursorOptions & pg_sys::CURSOR_OPT_HOLD.cast_signed() != 0
+        };
+        super::spi::is_running()
+            || pg_sys::ActivePortal.as_ref().is_some_and(is_held)
+            || pgrx::direct_function_call::<i32>(pg_sys::pg_trigger_depth, &[]) != Some(0)
+    }
 }
 
 /// The running transaction has ended.

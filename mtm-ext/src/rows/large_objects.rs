@@ -130,6 +130,7 @@ pub fn called(function: Oid) {
     }
     // A driver's call is no statement.
     statement_begins();
+    crate::pg::timeouts::statement_ended();
     if writes {
         pages_are_written();
     }

@@ -299,7 +299,7 @@ fn but_only_as_the_server_counts(a: &Arena) -> Result<()> {
         ),
         ("60s", format!("DO $$ BEGIN SET LOCAL statement_timeout = 1; {WRITE}; END $$")),
         (
-            "200ms",
+            "1s",
             format!(
                 "DO $$ BEGIN PERFORM pg_sleep(60); EXCEPTION WHEN query_canceled THEN {WRITE}; END $$"
             ),
@@ -308,14 +308,22 @@ fn but_only_as_the_server_counts(a: &Arena) -> Result<()> {
         session.run(&format!("SET statement_timeout = '{limit}'"))?;
         session.run(&script)?;
     }
+    session.run("SET statement_timeout = '1s'")?;
+    let holder = a.cluster.node(a.ids().len())?.connect_as(crate::server::DATABASE, "mtm_admin")?;
+    if a.cluster.kind == Kind::Multimaster {
+        holder.run("BEGIN; LOCK w_counted")?;
+        let held = "BEGIN; INSERT INTO w_counted VALUES (0); DECLARE c CURSOR WITH HOLD FOR SELECT; COMMIT";
+        super::value_waits::fails(&session, held, "57014")?;
+        holder.run("ROLLBACK")?;
+    }
     let (port, patience) = (a.cluster.node(1)?.port, Duration::from_secs(20));
-    let mut client = RawClient::connect(port, &["statement_timeout", "2s"], patience)?;
+    let mut client = RawClient::connect(port, &["statement_timeout", "5s"], patience)?;
     client.send(Some(b'P'), format!("\0{WRITE}\0\0\0").as_bytes())?;
     for (kind, body) in [(b'B', &[0; 8][..]), (b'E', &[0; 5]), (b'H', b"")] {
         client.send(Some(kind), body)?;
     }
     client.until(b'C')?;
-    std::thread::sleep(Duration::from_secs(2));
+    std::thread::sleep(Duration::from_secs(5));
     client.send(Some(b'S'), b"")?;
     client.until(b'Z')?;
     a.expect("SELECT count(*) FROM w_counted", "8000")

@@ -385,20 +385,23 @@ fn apply(
     applier.finish();
     EFFECT.set(None);
     rows::leave_row();
-    if schema_changed {
-        // What a superuser's call has left may wait for locks: within PREPARE it would hold up the next generation.
-        commit_record::mark_origin(mtm_core::Lsn(0));
-        xact::fire_deferred();
-        commit_record::mark_rows_of(origin);
-    }
     let notifications = applier.notifications();
     notify::check(&notifications);
     let work = applier.work();
     if let Some(work) = &work {
         two_phase_names::hold(gid, work, ddl.is_some());
         crate::user_two_phase::write(gid, work, false);
-        // While a worker can still take over, if the catalog is locked.
-        work.owner();
+    }
+    // While a worker can still take over, if the catalog is locked.
+    let owner = work.as_ref().and_then(prepared::Work::owner);
+    if schema_changed {
+        // What a superuser's call has left may wait for locks: within PREPARE it would hold up the next generation.
+        commit_record::mark_origin(mtm_core::Lsn(0));
+        match owner {
+            Some(owner) => prepared::as_role(owner, xact::fire_deferred),
+            None => xact::fire_deferred(),
+        }
+        commit_record::mark_rows_of(origin);
     }
     let is_plain = !schema_changed && work.is_none();
     let keep = match rows {

@@ -75,16 +75,16 @@ pub(crate) fn give_up(index: Oid) {
     );
 }
 
-/// Takes the invalid indexes of a table out of use, or with 0 those that an error has `said`; returns whether there was one. Each node begins
+/// Takes the invalid indexes of a table out of use, or with 0 of all, as far as an error has `said` them; returns whether there was one. Each node begins
 /// and ceases to write to such an index by itself, so the others may have committed what it refuses.
-pub fn give_up_invalid(table: u32, said: &str) -> bool {
+pub fn give_up_invalid(table: u32, said: Option<&str>) -> bool {
     const INVALID: &str = "SELECT indexrelid FROM pg_catalog.pg_index \
          JOIN pg_catalog.pg_class AS c ON c.oid = indexrelid \
          WHERE ($1 IS NULL OR indrelid = $1) AND indislive AND NOT indisvalid AND relkind = 'i' AND relpersistence <> 't'";
     xact::act_as_worker();
     sqlrun::in_transaction(|| {
         let mut found = indexes(INVALID, table.into());
-        found.retain(|index| (table != 0 || is_named(*index, said)) && is_still_invalid(*index));
+        found.retain(|index| is_named(*index, said) && is_still_invalid(*index));
         for index in &found {
             set_dead(*index);
             let name = sqlrun::relation_name(*index);
@@ -99,7 +99,7 @@ pub fn give_up_invalid(table: u32, said: &str) -> bool {
 
 /// Drops what a failed REINDEX CONCURRENTLY has left, which only this node has: it may need what the others have dropped.
 /// Only what an error has `said`. Returns whether there was any.
-pub fn drop_leftovers(said: &str) -> bool {
+pub fn drop_leftovers(said: Option<&str>) -> bool {
     const LEFT: &str = "SELECT indexrelid FROM pg_catalog.pg_index \
          JOIN pg_catalog.pg_class AS c ON c.oid = indexrelid \
          WHERE ($1 IS NULL OR indrelid = $1) AND NOT indisvalid AND relkind = 'i' AND relpersistence <> 't' \
@@ -136,8 +136,9 @@ pub fn drop_leftovers(said: &str) -> bool {
     })
 }
 
-/// In whatever language.
-fn is_named(index: Oid, text: &str) -> bool {
+/// In whatever language. Without a text any index counts.
+fn is_named(index: Oid, text: Option<&str>) -> bool {
+    let Some(text) = text else { return true };
     let name = sqlrun::relation_name(index);
     let goes_on = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     text.match_indices(&name).any(|(at, _)| {

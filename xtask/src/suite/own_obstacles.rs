@@ -1,10 +1,10 @@
 //! What only a returning node has does not keep it out: temporary objects, invalid indexes, unlogged rows.
 
-use super::absent_node::frozen;
 use super::arena::Arena;
 use super::checks;
 use super::concurrently::{comes_true, during};
-use super::failover::{all_online, go_on_without};
+use super::failing::all_are_online;
+use super::failover::go_on_without;
 use super::value_waits::fails;
 use crate::session::SqlError;
 use anyhow::{Result, ensure};
@@ -24,8 +24,14 @@ fn crashed(a: &Arena, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
     a.cluster.node(3)?.kill()?;
     let outcome = go_on_without(a, 3).and_then(|()| meanwhile());
     a.cluster.node(3)?.start()?;
-    all_online(a)?;
+    all_are_online(a)?;
     outcome
+}
+
+/// The same with its sessions and its unlogged rows.
+fn frozen(a: &Arena, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
+    super::absent_node::frozen(a, || go_on_without(a, 3).and_then(|()| meanwhile()))?;
+    all_are_online(a)
 }
 
 /// Autovacuum removes only tables, and only some time later.
@@ -56,10 +62,7 @@ fn temporary_objects_of_a_session(a: &Arena) -> Result<()> {
     let (needy, other) = (a.on(3)?, a.on(3)?);
     needy.run("CREATE TEMP VIEW oo_view AS TABLE oo_dropped")?;
     other.run("CREATE TEMP TABLE oo_own(id serial PRIMARY KEY, v text)")?;
-    frozen(a, || {
-        go_on_without(a, 3)?;
-        a.run(1, "DROP TABLE oo_dropped").map(drop)
-    })?;
+    frozen(a, || a.run(1, "DROP TABLE oo_dropped").map(drop))?;
     a.expect("SELECT to_regclass('oo_dropped') IS NULL", "t")?;
     ensure!(needy.run("SELECT").is_err(), "the session goes on without its view");
     Ok(other.run("TABLE oo_own").map(drop)?)
@@ -123,10 +126,7 @@ fn unlogged_rows_of_a_detached_partition(a: &Arena) -> Result<()> {
     fails(&a.on(1)?, &format!("{detach} CONCURRENTLY"), "23503")?;
     a.run(1, "ALTER TABLE oo_parent DETACH PARTITION oo_free CONCURRENTLY")?;
     a.expect("TABLE oo_parent", "1")?;
-    frozen(a, || {
-        go_on_without(a, 3)?;
-        a.run(1, detach).map(drop)
-    })?;
+    frozen(a, || a.run(1, detach).map(drop))?;
     a.expect("SELECT count(*) FROM oo_parent", "0")?;
     a.run(1, "DROP TABLE oo_child").map(drop)
 }
@@ -137,10 +137,7 @@ fn a_trigger_with_a_temporary_function(a: &Arena) -> Result<()> {
     let session = a.on(3)?;
     session.run("CREATE FUNCTION pg_temp.oo() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN END'")?;
     session.run(&format!("{create} pg_temp.oo()"))?;
-    frozen(a, || {
-        go_on_without(a, 3)?;
-        a.run(1, &format!("{create} suppress_redundant_updates_trigger()")).map(drop)
-    })?;
+    frozen(a, || a.run(1, &format!("{create} suppress_redundant_updates_trigger()")).map(drop))?;
     a.expect(
         "SELECT tgfoid::regproc FROM pg_trigger WHERE tgname = 'oo'",
         "suppress_redundant_updates_trigger",

@@ -106,10 +106,16 @@ impl Work {
         Ok(Self { operation: operation(&read.operation)?, owner: read.owner })
     }
 
-    /// The role that is to own what it prepares; an ERROR if it is missing.
+    /// The role that is to own what it prepares. A member raises an ERROR if it is missing. For a replay it was renamed or
+    /// dropped during the vote, and only superusers can end the transaction from this node.
     pub fn owner(&self) -> Option<pg_sys::Oid> {
-        let prepares = matches!(self.operation, Operation::Prepare(_));
-        (prepares && !self.owner.is_empty()).then(|| role(&self.owner))
+        if !matches!(self.operation, Operation::Prepare(_)) || self.owner.is_empty() {
+            return None;
+        }
+        let name = CString::new(as_database(&self.owner)).expect("a role's name has no zero byte");
+        // SAFETY: a catalog lookup inside a transaction.
+        let role = unsafe { pg_sys::get_role_oid(name.as_ptr(), crate::ddl::replays()) };
+        (role != pg_sys::InvalidOid).then_some(role)
     }
 
     /// Prepares the running transaction of a worker: a first operation under the user's name, a
@@ -138,13 +144,6 @@ pub fn operation(bytes: &[u8]) -> Result<Operation, DecodeError> {
     let operation = Operation::decode(&mut r)?;
     r.finish()?;
     Ok(operation)
-}
-
-/// A role by its name; an ERROR if there is none.
-pub fn role(name: &str) -> pg_sys::Oid {
-    let name = CString::new(as_database(name)).expect("a role's name has no zero byte");
-    // SAFETY: a catalog lookup inside a transaction.
-    unsafe { pg_sys::get_role_oid(name.as_ptr(), false) }
 }
 
 /// The role that this session acts as.

@@ -23,6 +23,7 @@ checks!("prepared_locks":
     its_own_session_makes_way,
     a_locked_parent_slows_no_replay,
     parents_in_partitions,
+    its_owner_may_have_another_name,
     an_endless_cast_keeps_no_node_out,
 );
 
@@ -223,4 +224,23 @@ fn an_endless_cast_keeps_no_node_out(a: &Arena) -> Result<()> {
     ensure!(warnings == 1, "{warnings} warnings");
     a.expect("SELECT count(*) FROM pl_cast_child", "2")?;
     a.run(1, "DROP TABLE pl_cast_child; DROP TYPE pl_key CASCADE").map(drop)
+}
+
+/// Nothing keeps a role from being renamed during the vote. The returning node then has the new name already.
+fn its_owner_may_have_another_name(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE ROLE pl_owner SUPERUSER; CREATE TABLE pl_owned(id int PRIMARY KEY)")?;
+    let rename = |names| {
+        Ok::<_, anyhow::Error>(super::failing::admin(a, 3)?.run(&format!("ALTER ROLE {names}"))?)
+    };
+    rename("pl_owner RENAME TO pl_renamed")?;
+    frozen(a, || {
+        go_on_without(a, 3)?;
+        let prepare = "BEGIN; INSERT INTO pl_owned VALUES (1); SET LOCAL ROLE pl_owner; PREPARE TRANSACTION 'pl_owned'";
+        Ok(a.on(1)?.run(prepare).map(drop)?)
+    })?;
+    rename("pl_renamed RENAME TO pl_owner")?;
+    all_are_online(a)?;
+    a.run(1, "COMMIT PREPARED 'pl_owned'")?;
+    a.run(1, "DROP ROLE pl_owner")?;
+    a.expect("TABLE pl_owned", "1")
 }

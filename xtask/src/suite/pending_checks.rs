@@ -9,6 +9,8 @@ use crate::cluster::Kind;
 use anyhow::{Context, Result};
 
 checks!("pending_checks":
+    a_parent_comes_late_and_goes_unchecked,
+    a_parents_index_is_replaced_meanwhile,
     a_statement_hides_no_violation,
     a_statement_hides_no_missing_parent,
     a_statement_hides_no_duplicate,
@@ -193,4 +195,58 @@ fn rows_that_are_gone_are_not_gathered(a: &Arena) -> Result<()> {
     }
     a.run(1, &format!("BEGIN; SAVEPOINT s; {gather}; ROLLBACK TO s; {gather}; COMMIT"))?;
     a.expect("TABLE pc_log", "1")
+}
+
+/// The peer has tried the child in vain at the schema change. One server has checked it before the parent goes.
+fn a_parent_comes_late_and_goes_unchecked(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE pc_late(id int PRIMARY KEY);
+         CREATE TABLE pc_early(id int PRIMARY KEY REFERENCES pc_late INITIALLY DEFERRED)",
+    )?;
+    a.run(
+        1,
+        "BEGIN; INSERT INTO pc_early VALUES (1); CREATE TABLE pc_between(id int PRIMARY KEY);
+         INSERT INTO pc_late VALUES (1); SET CONSTRAINTS ALL IMMEDIATE;
+         SET LOCAL session_replication_role = replica; DELETE FROM pc_late; COMMIT",
+    )?;
+    a.expect("TABLE pc_early", "1")?;
+    a.run(1, "DROP TABLE pc_early").map(drop)
+}
+
+/// The peer waits for the first parent, and hears of the second one's new index only when it locks that.
+fn a_parents_index_is_replaced_meanwhile(a: &Arena) -> Result<()> {
+    use super::concurrently::{comes_true, during};
+    a.run(
+        1,
+        "CREATE TABLE pc_one(id int PRIMARY KEY); CREATE TABLE pc_two(id int PRIMARY KEY);
+         INSERT INTO pc_one VALUES (1); INSERT INTO pc_two VALUES (1);
+         CREATE TABLE pc_both(one int REFERENCES pc_one, two int REFERENCES pc_two)",
+    )?;
+    // Too many for the receiver itself.
+    let insert = "INSERT INTO pc_both SELECT 1, 1 FROM generate_series(1, 2000)";
+    let (writer, reader, holder) = (a.by_votes(1)?, a.on(2)?, admin(a, 2)?);
+    writer.run(insert)?;
+    reader.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM pc_one")?;
+    let waiting = |count| format!("SELECT count(*) = {count} FROM pg_locks WHERE NOT granted");
+    during(a, 2, "REINDEX INDEX CONCURRENTLY pc_two_pkey", move || {
+        comes_true(a, 2, &waiting(1))?;
+        holder.run("BEGIN; SELECT FROM pc_one FOR UPDATE")?;
+        let (written, replaced) = Arena::both(
+            move || writer.run(insert),
+            move || {
+                let _until_the_end = holder;
+                comes_true(a, 2, &waiting(2))?;
+                reader.run("COMMIT")?;
+                comes_true(
+                    a,
+                    2,
+                    "SELECT count(*) = 1 FROM pg_index WHERE indrelid = 'pc_two'::regclass",
+                )
+            },
+        );
+        replaced?;
+        Ok(written.map(drop)?)
+    })??;
+    a.expect("SELECT count(*) FROM pc_both", "4000")
 }

@@ -20,6 +20,7 @@ use crate::rows::{error, function_rights};
 
 /// A foreign key, valid while its stamp holds.
 pub(super) struct Constraint {
+    number: Oid,
     pub(super) stamp: Stamp,
     pub(super) key: ForeignKeyRow,
     /// The foreign key as it was declared, of which `key` may be a partition's.
@@ -61,6 +62,7 @@ pub(super) unsafe fn load(constraint: Oid) -> Option<Constraint> {
         let children = children(&key, &parent_types, &child_types);
         stamp.seal();
         Some(Constraint {
+            number: constraint,
             stamp,
             key,
             declared,
@@ -240,7 +242,19 @@ pub(super) unsafe fn check_parents(
     let key = &constraint.key;
     // SAFETY: the caller's promise.
     unsafe {
-        let parents = || Parents::open(key, &key.parent_child, &constraint.child_types, rows.len());
+        let parents = || {
+            // With the lock may come the news that REINDEX CONCURRENTLY has replaced its index.
+            pg_sys::LockRelationOid(key.parent, super::parent::LOCK);
+            let fresh = (!constraint.stamp.holds())
+                .then(|| compat::foreign_key(constraint.number))
+                .flatten();
+            Parents::open(
+                fresh.as_ref().unwrap_or(key),
+                &key.parent_child,
+                &constraint.child_types,
+                rows.len(),
+            )
+        };
         hold_all(rel, key, parents, plans, rows, violated);
     }
 }

@@ -160,6 +160,8 @@ pub(super) struct Pending {
     extent: Extent,
     /// The rows that come now were written in replica mode.
     is_replica: bool,
+    /// Replica mode has begun since the checks were tried: what has failed then may hold now.
+    has_news: bool,
 }
 
 impl Pending {
@@ -191,17 +193,17 @@ impl Pending {
 
     /// Whether the rows that follow were written in replica mode.
     pub(super) const fn set_replica_mode(&mut self, is_replica: bool) {
+        self.has_news |= is_replica && !self.is_replica;
         self.is_replica = is_replica;
     }
 
     /// Whether checks are to be [tried](Self::try_all) before a row of this table, which may undo unchecked what holds
     /// for earlier ones.
     pub(super) fn come_before(&self, open: &Open) -> bool {
+        let may_hold =
+            |group: &Group| !group.rows.is_empty() || self.has_news && !group.doubtful.is_empty();
         open.rules.iter().any(|rule| !rule.fires(self.is_replica))
-            && self
-                .groups
-                .iter()
-                .any(|(key, group)| key.want != Want::Unique && !group.rows.is_empty())
+            && self.groups.iter().any(|(key, group)| key.want != Want::Unique && may_hold(group))
     }
 
     /// These tables have got the origin's rows in place of theirs. Inside a transaction.
@@ -372,6 +374,7 @@ impl Pending {
     /// # Safety
     /// Inside a transaction, with no table of the caller's open.
     pub(super) unsafe fn try_all(&mut self, emptied: &[Oid]) {
+        self.has_news = false;
         // SAFETY: the caller's promise.
         unsafe { self.check(|relid| emptied.contains(&relid)) }
     }

@@ -22,7 +22,7 @@ use crate::rows::types::is_built_in;
 use crate::rows::{error, function_rights, operator_classes, target};
 
 const KEY_SHARE: pg_sys::LockTupleMode::Type = pg_sys::LockTupleMode::LockTupleKeyShare;
-const LOCK: i32 = pg_sys::RowShareLock as i32;
+pub(super) const LOCK: i32 = pg_sys::RowShareLock as i32;
 
 /// How parents of one foreign key are found.
 pub(super) enum Parents {

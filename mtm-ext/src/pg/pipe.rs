@@ -40,17 +40,6 @@ pub fn begin() {
     }
 }
 
-/// Waits for the next message; `false` when the client has gone or ended the pipe.
-pub fn receive(into: &mut Vec<u8>) -> bool {
-    into.clear();
-    // SAFETY: as the main loop of a backend reads a message.
-    unsafe {
-        sys::pq_startmsgread();
-        let kind = sys::pq_getbyte();
-        kind >= 0 && take_message(kind as u8, into)
-    }
-}
-
 /// What [`receive_now`] found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Received {

@@ -86,8 +86,6 @@ unsafe extern "C-unwind" {
     /// `libpq/libpq.h`: whether the client is still there.
     pub fn pq_check_connection() -> bool;
     /// `libpq/libpq.h`.
-    pub fn pq_getbyte() -> c_int;
-    /// `libpq/libpq.h`.
     pub fn pq_peekbyte() -> c_int;
     /// `libpq/libpq.h`: 1 with a byte, 0 if none is there, negative when the client has gone.
     pub fn pq_getbyte_if_available(byte: *mut u8) -> c_int;

@@ -14,6 +14,9 @@ use mtm_node::message::Refusal;
 use mtm_node::wire::Wire;
 use mtm_node::{Effect, Input, PeerMessage};
 
+/// How often a silent connection looks whether there is a newer one, in microseconds.
+const LOOK_US: u64 = 1_000_000;
+
 /// Turns this backend into the receiving end of `from`'s messages, until the peer goes. Answers
 /// that arise here travel back on the same connection.
 pub fn accept_pipe(from: NodeId) {
@@ -28,13 +31,19 @@ pub fn accept_pipe(from: NodeId) {
             let mut admitted = identity::await_admission(from);
             let mut bytes = Vec::new();
             let mut incoming = Incoming::default();
-            while pipe::receive(&mut bytes) {
-                if peer.inbox_pid.load(Ordering::Acquire) != proc::my_pid() {
-                    return; // what the peer said on a connection before its newest one
+            loop {
+                let received = pipe::receive_now(&mut bytes);
+                if received == pipe::Received::End
+                    || peer.inbox_pid.load(Ordering::Acquire) != proc::my_pid()
+                {
+                    return; // or what the peer said on a connection before its newest one
                 }
-                // Reading from a client handles no barriers; with heartbeats this comes often
-                // enough for DROP DATABASE and the like, which wait for every process.
                 proc::check_interrupts();
+                if received == pipe::Received::Nothing {
+                    // Not within the server's own read, which handles no barriers: DROP DATABASE would wait for a silent peer.
+                    pipe::wait(LOOK_US);
+                    continue;
+                }
                 incoming.feed(&bytes);
                 if !admitted {
                     while let Ok(Some(_)) = incoming.next_message() {}

@@ -20,6 +20,7 @@ checks!("absent_node":
     nothing_old_is_read_after_its_return,
     its_unlogged_rows_count_on_its_return,
     its_sessions_end,
+    databases_are_dropped_without_it,
     nobody_waits_for_its_answer,
 );
 
@@ -191,4 +192,14 @@ fn its_unlogged_rows_count_on_its_return(a: &Arena) -> Result<()> {
     fails(&with_rows, "COMMIT", "40001")?;
     a.run(1, "ALTER TABLE an_own SET LOGGED")?;
     a.expect("TABLE an_own", "1")
+}
+
+/// That waits for every process of the server, also for the one that waits for the lost node's next message.
+fn databases_are_dropped_without_it(a: &Arena) -> Result<()> {
+    let session = a.on(1)?.patience(WITHIN);
+    session.run("CREATE DATABASE an_other")?;
+    frozen(a, || {
+        go_on_without(a, 3)?;
+        Ok(session.run("DROP DATABASE an_other").map(drop)?)
+    })
 }

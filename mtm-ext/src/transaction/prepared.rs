@@ -235,7 +235,7 @@ pub fn finish_and_tell(gid: impl Into<Vec<u8>>, commit: bool, notifications: &No
 
 /// [`finish`] within the running transaction, whatever becomes of that; `false` if none of this name is prepared.
 pub fn finish_now(gid: &str, commit: bool) -> bool {
-    let is_there = finds(NAMED, gid);
+    let is_there = finds_named(gid);
     if is_there {
         let gid = CString::new(gid).expect("a gid has no zero byte");
         // SAFETY: inside a transaction of a superuser; it touches nothing of that one.
@@ -246,7 +246,7 @@ pub fn finish_now(gid: &str, commit: bool) -> bool {
 
 /// Whether a transaction of this name is prepared in this database.
 pub fn is_there(gid: &str) -> bool {
-    sqlrun::in_transaction(|| finds(NAMED, gid))
+    sqlrun::in_transaction(|| finds_named(gid))
 }
 
 /// Whether the transaction with this number is prepared.
@@ -279,8 +279,16 @@ pub fn of_users() -> Vec<(Vec<u8>, Vec<u8>)> {
     })
 }
 
-const NAMED: &str = "SELECT 1 FROM pg_catalog.pg_prepared_xacts \
-     WHERE gid = $1 AND database = pg_catalog.current_database()";
+/// Not by the view: somebody may wait for its catalogs until this transaction has ended.
+fn finds_named(gid: &str) -> bool {
+    let database = xact::my_database();
+    finds(
+        &format!(
+            "SELECT 1 FROM pg_catalog.pg_prepared_xact() WHERE gid = $1 AND dbid = {database}"
+        ),
+        gid,
+    )
+}
 
 fn finds(query: &str, argument: &str) -> bool {
     Spi::connect(|client| {

@@ -77,7 +77,7 @@ pub fn in_the_way_of(waiter: proc::ProcNo) -> Vec<Gid> {
 
 /// Their names, unless a user has given them, and their numbers.
 const PREPARED: &str = "SELECT CASE WHEN pg_catalog.starts_with(gid, 'MTM-') THEN gid END, \
-     pg_catalog.int8in(pg_catalog.xidout(transaction)) FROM pg_catalog.pg_prepared_xacts";
+     pg_catalog.int8in(pg_catalog.xidout(transaction)) FROM pg_catalog.pg_prepared_xact()";
 
 /// What recovery replays is committed: whatever is undecided or local and stands in its way goes.
 /// `waiting` has who waits, since when.

@@ -22,6 +22,7 @@ checks!("twophase":
     prepared_ddl,
     nothing_written,
     finished_on_another_node,
+    ended_while_a_catalog_is_wanted,
     only_its_owner_ends_it,
     ended_by_who_defers_his_snapshots,
     operators_of_users_decide_nothing,
@@ -504,4 +505,27 @@ fn ended_by_who_defers_his_snapshots(a: &Arena) -> Result<()> {
         session.run(&format!("{end} PREPARED 'user-defers'"))?;
     }
     a.expect("TABLE tp_defers", "0")
+}
+
+/// Who ends it must not stand in line behind somebody who waits for its end.
+fn ended_while_a_catalog_is_wanted(a: &Arena) -> Result<()> {
+    let client = a.on(1)?.patience(Duration::from_secs(20));
+    // Nobody needs a catalog for the first time afterwards.
+    client.run("BEGIN; CREATE ROLE tp_early; PREPARE TRANSACTION 'user-catalog'")?;
+    client.run("ROLLBACK PREPARED 'user-catalog'")?;
+    client.run("BEGIN; CREATE ROLE tp_late; PREPARE TRANSACTION 'user-catalog'")?;
+    let (locker, watcher) = (super::failing::admin(a, 2)?, a.on(2)?);
+    let waits = "SELECT count(*) FROM pg_locks WHERE relation = 1260 AND NOT granted";
+    watcher.one(waits)?;
+    let (locked, ended) = Arena::both(
+        || locker.run("SET lock_timeout = '30s'; BEGIN; LOCK pg_authid; ROLLBACK"),
+        || -> Result<()> {
+            until("it waits", GO_ON_WITHIN, || Ok((watcher.one(waits)? != "0").then_some(())))?;
+            Ok(client.run("COMMIT PREPARED 'user-catalog'").map(drop)?)
+        },
+    );
+    ended?;
+    // It may have had to give way to a stream.
+    ensure!(locked.as_ref().err().is_none_or(|error| error.state == "57014"), "{locked:?}");
+    a.run(1, "DROP ROLE tp_late").map(drop)
 }

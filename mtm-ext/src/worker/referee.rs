@@ -260,7 +260,9 @@ impl Referee {
     }
 
     fn open(&self) -> Result<Opening, ConnError> {
-        let name = [("application_name", "mtm_referee")];
+        // Otherwise a session that waits for a lock stays when this node has given up, and each try adds one.
+        let options = ("options", "-c client_connection_check_interval=500");
+        let name = [("application_name", "mtm_referee"), options];
         // Changes nothing, and shows that the functions are there and may be called.
         let first = format!("{REQUIRE_REFEREE}; {}; {NAME}", call(Question::Clean(GenNum(0))));
         let deadline = proc::now().plus_us(answer_us());

@@ -18,6 +18,7 @@ checks!("referee":
     either_node_goes_on_alone,
     both_lost_one_after_the_other,
     referee_away,
+    questions_do_not_pile_up,
     a_copy_gets_no_grant,
     different_referees_are_not_asked,
     rows_without_identity_keep_nobody_out,
@@ -326,4 +327,24 @@ fn what_has_passed_a_prepared_lock_is_replayed(a: &Arena) -> Result<()> {
     duo.nodes.run(2, "COMMIT PREPARED 'passed'")?;
     duo.nodes.expect("SELECT page.v, (SELECT count(*) FROM twins) FROM page, visit", "1,1")?;
     duo.end()
+}
+
+/// A node gives up after a while, and asks again. The referee's server may have other users.
+fn questions_do_not_pile_up(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let duo = Duo::start(a, "pile")?;
+    let (locker, watcher) = (duo.referee.node(1)?.connect()?, duo.referee.node(1)?.connect()?);
+    locker.run("BEGIN; LOCK referee.decision")?;
+    duo.node(2)?.kill()?;
+    let waiting = "SELECT min(pid) FROM pg_locks WHERE NOT granted";
+    let first: i32 = until("node 1 asks", WITHIN, || Ok(watcher.one(waiting)?.parse().ok()))?;
+    let is_there = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {first}");
+    let gone =
+        until("its session ends", WITHIN, || Ok((watcher.one(&is_there)? == "0").then_some(())));
+    locker.run("ROLLBACK")?;
+    let went_on = duo.writes(1, 1);
+    duo.end()?;
+    gone.and(went_on)
 }

@@ -107,7 +107,10 @@ unsafe fn run_unless_known(desc: *mut pg_sys::QueryDesc, mut wanted: compat::Wan
         if text.is_null() { &[] } else { CStr::from_ptr(text).to_bytes() }
     };
     // SAFETY: the server's argument.
+    let has_parent = FINDS_NONE.get() && asks_for_parent(text) && unsafe { reads_emptied(desc) };
+    // SAFETY: the server's argument.
     if FINDS_NONE.get() && asks_for_orphans(text) && unsafe { is_known(desc) }
+        || has_parent
         || super::retry_without_functions::reads_nothing()
     {
         // Begins and ends without a row.
@@ -118,6 +121,43 @@ unsafe fn run_unless_known(desc: *mut pg_sys::QueryDesc, mut wanted: compat::Wan
     unsafe { next_hook::run(PREVIOUS, desc, wanted) }
     if is_timed {
         replay_timeout::query_ended();
+    }
+    if has_parent {
+        // SAFETY: it has run, for SPI.
+        unsafe { give_a_row(desc) };
+    }
+}
+
+/// Whether this is the query for one row's parent. The server validates a key with it if it has periods, or the user may
+/// not read all rows.
+fn asks_for_parent(text: &[u8]) -> bool {
+    const LOCKS: &[u8] = b" FOR KEY SHARE OF x";
+    text.starts_with(b"SELECT 1 FROM ") && text.windows(LOCKS.len()).any(|window| window == LOCKS)
+}
+
+/// Whether SPI runs it on a table whose rows are on their way.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn reads_emptied(desc: *const pg_sys::QueryDesc) -> bool {
+    // SAFETY: a query that is about to run.
+    unsafe {
+        let entries = elements::<pg_sys::RangeTblEntry>((*(*desc).plannedstmt).rtable);
+        (*(*desc).dest).mydest == pg_sys::CommandDest::DestSPI
+            && entries.iter().any(|entry| table_rewrite::was_emptied((**entry).relid))
+    }
+}
+
+/// The server only counts them.
+#[pgrx::pg_guard]
+unsafe extern "C-unwind" fn give_a_row(desc: *mut pg_sys::QueryDesc) {
+    // SAFETY: a query that has run without a row. SPI's receiver takes rows until its next query, and copies them.
+    unsafe {
+        let Some(receive) = (*(*desc).dest).receiveSlot else { return };
+        let row =
+            pg_sys::MakeSingleTupleTableSlot((*desc).tupDesc, &raw const pg_sys::TTSOpsVirtual);
+        pg_sys::ExecStoreAllNullTuple(row);
+        pg_sys::ffi::pg_guard_ffi_boundary(|| receive(row, (*desc).dest));
+        pg_sys::ExecDropSingleTupleTableSlot(row);
+        (*(*desc).estate).es_processed = 1;
     }
 }
 

@@ -30,6 +30,7 @@ checks!("newer":
     keys_without_overlaps,
     keys_that_their_index_confuses,
     periods_of_foreign_keys,
+    their_parents_are_rewritten,
     constraints_not_enforced,
     default_privileges_of_large_objects,
     loaded_from_an_older_version,
@@ -523,4 +524,19 @@ fn default_privileges_of_large_objects(a: &Arena) -> Result<()> {
     a.same(&format!("SELECT count(*), count(lomacl) {object}"))?;
     a.run(1, &format!("SELECT lo_unlink(oid) {object}"))?;
     a.run(1, "DROP OWNED BY n_lo_reader; DROP ROLE n_lo_reader").map(drop)
+}
+
+/// The server validates such a key row by row, while a peer has no parents.
+fn their_parents_are_rewritten(a: &Arena) -> Result<()> {
+    if major() < 18 {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE TABLE n_era(id int4range, days daterange, PRIMARY KEY (id, days WITHOUT OVERLAPS));
+         CREATE TABLE n_within(id int4range, days daterange, FOREIGN KEY (id, PERIOD days) REFERENCES n_era);
+         INSERT INTO n_era VALUES ('[1,2)', '[2030-01-01,2030-02-01)'); INSERT INTO n_within TABLE n_era",
+    )?;
+    a.run(2, "ALTER TABLE n_era ALTER id TYPE int4range USING id * id")?;
+    a.expect("SELECT count(*) FROM n_within JOIN n_era USING (id)", "1")
 }

@@ -10,6 +10,7 @@ checks!("rewritten":
     columns_of_all_kinds,
     added_and_changed_together,
     both_ends_of_foreign_keys,
+    keys_that_are_validated_row_by_row,
     rows_older_than_their_constraints,
     partitions_and_children,
     in_a_transaction_with_changes,
@@ -259,4 +260,25 @@ fn numbers_of_objects_are_not_relabeled(a: &Arena) -> Result<()> {
         a.same(&rows("w_numbers.t"))?;
     }
     Ok(())
+}
+
+/// So the server does for who may not read the children. On a peer the parents are still on their way then.
+fn keys_that_are_validated_row_by_row(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE ROLE w_keeper; CREATE TABLE w_kept(id int PRIMARY KEY); INSERT INTO w_kept VALUES (1), (2);
+         CREATE SCHEMA w_keeper AUTHORIZATION w_keeper; CREATE TABLE w_unread(id int REFERENCES w_kept);
+         INSERT INTO w_unread TABLE w_kept; ALTER TABLE w_kept SET SCHEMA w_keeper;
+         ALTER TABLE w_keeper.w_kept OWNER TO w_keeper",
+    )?;
+    let keeper = a.on(2)?;
+    keeper.run("SET ROLE w_keeper")?;
+    keeper.run("ALTER TABLE w_keeper.w_kept ALTER id TYPE bigint USING id + 0")?;
+    super::value_waits::fails(
+        &keeper,
+        "ALTER TABLE w_keeper.w_kept ALTER id TYPE int USING id + 1",
+        "23503",
+    )?;
+    a.expect("SELECT count(*) FROM w_unread JOIN w_keeper.w_kept USING (id)", "2")?;
+    a.run(1, "DROP TABLE w_unread; DROP OWNED BY w_keeper; DROP ROLE w_keeper").map(drop)
 }

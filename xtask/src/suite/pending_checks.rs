@@ -11,6 +11,7 @@ use anyhow::{Context, Result};
 checks!("pending_checks":
     a_parent_comes_late_and_goes_unchecked,
     a_parents_index_is_replaced_meanwhile,
+    emptied_children_need_no_parents,
     a_statement_hides_no_violation,
     a_statement_hides_no_missing_parent,
     a_statement_hides_no_duplicate,
@@ -249,4 +250,19 @@ fn a_parents_index_is_replaced_meanwhile(a: &Arena) -> Result<()> {
         Ok(written.map(drop)?)
     })??;
     a.expect("SELECT count(*) FROM pc_both", "4000")
+}
+
+/// The origin has checked the child at once, and the parent's deletion waits for COMMIT.
+fn emptied_children_need_no_parents(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE pc_gone(id int PRIMARY KEY); INSERT INTO pc_gone VALUES (1);
+         CREATE TABLE pc_emptied(id int PRIMARY KEY REFERENCES pc_gone DEFERRABLE)",
+    )?;
+    a.run(
+        1,
+        "BEGIN; INSERT INTO pc_emptied VALUES (1); SET CONSTRAINTS ALL DEFERRED;
+         DELETE FROM pc_gone; TRUNCATE pc_emptied; COMMIT",
+    )?;
+    a.expect("SELECT count(*) FROM (TABLE pc_gone UNION ALL TABLE pc_emptied) AS all_rows", "0")
 }

@@ -369,12 +369,14 @@ impl Pending {
         })
     }
 
-    /// Tries the checks early. Those of tables that are about to be emptied are due.
+    /// Tries the checks early. Those of tables that are about to be emptied are due, but their rows need no parents.
     ///
     /// # Safety
     /// Inside a transaction, with no table of the caller's open.
     pub(super) unsafe fn try_all(&mut self, emptied: &[Oid]) {
         self.has_news = false;
+        self.groups
+            .retain(|key, _| key.want != Want::Parent || !emptied.contains(&key.table.into()));
         // SAFETY: the caller's promise.
         unsafe { self.check(|relid| emptied.contains(&relid)) }
     }

@@ -146,7 +146,7 @@ unsafe extern "C-unwind" fn begin(ctx: Context, _txn: Txn) {
 unsafe fn start(ctx: Context) {
     // SAFETY: the caller's promise.
     let plugin = unsafe { plugin(ctx) };
-    plugin.encoder.begin_transaction();
+    plugin.encoder.begin_replayed();
     plugin.said = Early::new();
     plugin.recovery.sent = false;
     plugin.recovery.failure = None;

@@ -179,7 +179,15 @@ impl RowEncoder {
 
     /// A new blob begins, in which no table is described yet.
     pub fn begin_transaction(&mut self) {
-        let settings = Settings::now();
+        self.begin_with(Settings::now());
+    }
+
+    /// The same for a node that recovers, which tells rows apart by the bytes of their keys: these keep their form.
+    pub fn begin_replayed(&mut self) {
+        self.begin_with(Settings { binary: self.settings.binary, ..Settings::now() });
+    }
+
+    fn begin_with(&mut self, settings: Settings) {
         if core::mem::replace(&mut self.settings, settings) != settings {
             for (_, plan) in self.plans.drain() {
                 // SAFETY: no change is being encoded between transactions.

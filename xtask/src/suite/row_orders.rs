@@ -13,6 +13,7 @@ checks!("row_orders":
     reading_ahead_changes_no_result,
     a_trigger_of_the_new_partition_runs_between_rows,
     errors_keep_their_fields,
+    a_moving_merge_keeps_its_error,
     a_limit_leaves_a_skipped_row_free,
     who_waits_midway_leaves_later_rows_free,
     who_waits_to_change_a_key_has_no_weaker_lock,
@@ -258,7 +259,31 @@ fn errors_keep_their_fields(a: &Arena) -> Result<()> {
         let context = one.one(&format!("SELECT context FROM ro_fails('{sql}')"))?;
         ensure!(context.starts_with(&format!("while {doing} tuple")), "{context}");
     }
+    // Checks come before the expressions of an index.
+    a.run(
+        1,
+        "CREATE TABLE ro_mail(address text, age int CONSTRAINT adult CHECK (age >= 18));
+         CREATE UNIQUE INDEX ON ro_mail(lower(address))",
+    )?;
+    let name = one.one("SELECT name FROM ro_fails('INSERT INTO ro_mail VALUES (''a'', 3)')")?;
+    ensure!(name == "adult", "constraint {name:?}");
     Ok(())
+}
+
+fn a_moving_merge_keeps_its_error(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE ro_moves(id int PRIMARY KEY) PARTITION BY LIST (id);
+         CREATE TABLE ro_from PARTITION OF ro_moves FOR VALUES IN (1);
+         CREATE TABLE ro_to PARTITION OF ro_moves DEFAULT; INSERT INTO ro_moves VALUES (1), (5)",
+    )?;
+    let (holder, mover, other) = (a.on(1)?, a.on(1)?, a.on(2)?);
+    other.run("BEGIN; SELECT FROM ro_moves WHERE id = 5 FOR UPDATE")?;
+    holder.run("BEGIN; SELECT FROM ro_moves WHERE id = 1 FOR UPDATE")?;
+    mover.run("SET lock_timeout = 100")?;
+    let merge =
+        "MERGE INTO ro_moves USING (SELECT) s ON id = 1 WHEN MATCHED THEN UPDATE SET id = 2";
+    fails(&mover, merge, "55P03")
 }
 
 /// For a stronger lock or a new value of its first row, which a session of either node has.

@@ -55,7 +55,7 @@ pub(super) unsafe fn watch(
     }
 }
 
-#[pgrx::pg_guard]
+/// A plain frame: who leaves may wait for a row, and the errors of that wait pass as they are.
 unsafe extern "C-unwind" fn check(
     prepared: *mut pg_sys::ExprState,
     context: *mut pg_sys::ExprContext,
@@ -67,10 +67,13 @@ unsafe extern "C-unwind" fn check(
         let (bounds, row) = (prepared.cast::<Bounds>(), (*context).ecxt_scantuple);
         let (state, info) = ((*prepared).parent.cast::<pg_sys::ModifyTableState>(), (*bounds).info);
         (*info).ri_PartitionCheckExpr = (*bounds).own;
-        let stays = pg_sys::ExecPartitionCheck(info, row, (*state).ps.state, false);
-        if !stays {
-            ((*bounds).leaves)(state, info, row);
-        }
+        let stays = crate::pg::whole_errors::pass(|| {
+            let stays = pg_sys::ExecPartitionCheck(info, row, (*state).ps.state, false);
+            if !stays {
+                ((*bounds).leaves)(state, info, row);
+            }
+            stays
+        });
         (*bounds).own = core::mem::replace(&mut (*info).ri_PartitionCheckExpr, prepared);
         *is_null = false;
         stays.into()

@@ -17,8 +17,23 @@ use super::{
 use crate::locks::shared_rows;
 use crate::locks::taken_row;
 use crate::pg::callbacks::{Got, Policy, TakenRow};
+use crate::pg::whole_errors;
 use crate::transaction::statement_hooks;
 use pgrx::pg_sys::{self, OnConflictAction, WCOKind};
+
+/// The server's functions without the guard that turns their errors into panics.
+mod server {
+    use super::pg_sys::{EState, ResultRelInfo, TupleTableSlot};
+
+    unsafe extern "C-unwind" {
+        /// `executor/executor.h`.
+        pub(super) fn ExecConstraints(
+            info: *mut ResultRelInfo,
+            row: *mut TupleTableSlot,
+            estate: *mut EState,
+        );
+    }
+}
 
 /// After so many rows with nothing to ask for, it is worth a look whether any partition has an index of its own.
 const MOST_UNASKED: u32 = 128;
@@ -318,7 +333,7 @@ impl Target {
                 return Got::Row;
             }
             if self.checks_first {
-                pg_sys::ExecConstraints(self.info, new, (*state).ps.state);
+                whole_errors::call(|| server::ExecConstraints(self.info, new, (*state).ps.state));
             }
             self.lock_new(state, new, (callbacks().rows_locked)())
         }

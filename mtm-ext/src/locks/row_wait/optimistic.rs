@@ -56,7 +56,7 @@ unsafe fn sets_foreign_key(table: pg_sys::Relation, set: *const pg_sys::Bitmapse
     }
 }
 
-/// Whether they call one that is not built in. No plan names these.
+/// Whether they call one that is volatile or not built in. No plan names these.
 ///
 /// # Safety
 /// The table is open.
@@ -73,7 +73,7 @@ pub(super) unsafe fn checks_call_functions(table: pg_sys::Relation) -> bool {
                 &raw mut functions,
                 &raw mut has_policies,
             );
-            !functions.is_null()
+            !functions.is_null() || pg_sys::contain_volatile_functions(check.cast())
         })
     }
 }

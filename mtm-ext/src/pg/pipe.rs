@@ -96,12 +96,15 @@ pub fn wait(timeout_us: u64) {
     let timeout = core::ffi::c_long::try_from(timeout_us.div_ceil(1000));
     let mut event = pg_sys::WaitEvent::default();
     // SAFETY: the set that every backend with a client has, with the client's socket at the
-    // position that is always the first; it also ends the process when the postmaster is dead.
+    // position that is always the first.
     unsafe {
         let (set, readable) = (sys::FeBeWaitSet, pg_sys::WL_SOCKET_READABLE);
         pg_sys::ModifyWaitEvent(set, SOCKET, readable, core::ptr::null_mut());
         let timeout = timeout.unwrap_or(core::ffi::c_long::MAX);
         pg_sys::WaitEventSetWait(set, timeout, &raw mut event, 1, pg_sys::PG_WAIT_EXTENSION);
+        if event.events & pg_sys::WL_POSTMASTER_DEATH != 0 {
+            pg_sys::proc_exit(1);
+        }
         unguarded::ResetLatch(pg_sys::MyLatch);
     }
     super::proc::serve_server();

@@ -17,6 +17,7 @@ checks!("peers":
     peer_stopped,
     peer_frozen,
     peer_killed,
+    only_its_postmaster_is_killed,
     minority_refuses,
     killed_one_after_the_other,
     restarted_in_another_order,
@@ -420,4 +421,18 @@ fn hang_up(admin: &Session, names: &[&str]) -> Result<()> {
         ensure!(ended.parse().is_ok_and(|n: u32| n >= 2), "node 3 had {ended} peers as {name}");
     }
     Ok(())
+}
+
+/// A process that stayed would answer heartbeats for a dead node, and keep its server from starting.
+fn only_its_postmaster_is_killed(a: &Arena) -> Result<()> {
+    let node = a.cluster.node(3)?;
+    let postmaster = node.postmaster().context("the server has no postmaster")?;
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(postmaster), Signal::SIGKILL)?;
+    let ended = until("its other processes end", Duration::from_secs(30), || {
+        Ok(crate::process::of_server(&node.data).is_empty().then_some(()))
+    });
+    node.kill()?;
+    until("it starts", Duration::from_secs(30), || node.start().map(Some))?;
+    super::failing::all_are_online(a)?;
+    ended
 }

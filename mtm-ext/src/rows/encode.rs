@@ -168,7 +168,7 @@ impl RowEncoder {
         Self {
             is_local,
             plans: HashMap::default(),
-            settings: Settings::default(),
+            settings: Settings { binary: guc::BINARY_BASETYPES.get(), ..Settings::default() },
             parent,
             scratch,
             blob: Blob::default(),

@@ -196,7 +196,7 @@ fn its_unlogged_rows_count_on_its_return(a: &Arena) -> Result<()> {
 
 /// That waits for every process of the server, also for the one that waits for the lost node's next message.
 fn databases_are_dropped_without_it(a: &Arena) -> Result<()> {
-    let session = a.on(1)?.patience(WITHIN);
+    let session = a.on(1)?;
     session.run("CREATE DATABASE an_other")?;
     frozen(a, || {
         go_on_without(a, 3)?;

@@ -517,14 +517,15 @@ fn ended_while_a_catalog_is_wanted(a: &Arena) -> Result<()> {
     let (locker, watcher) = (super::failing::admin(a, 2)?, a.on(2)?);
     let waits = "SELECT count(*) FROM pg_locks WHERE relation = 1260 AND NOT granted";
     watcher.one(waits)?;
-    let (locked, ended) = Arena::both(
-        || locker.run("SET lock_timeout = '30s'; BEGIN; LOCK pg_authid; ROLLBACK"),
-        || -> Result<()> {
-            until("it waits", GO_ON_WITHIN, || Ok((watcher.one(waits)? != "0").then_some(())))?;
-            Ok(client.run("COMMIT PREPARED 'user-catalog'").map(drop)?)
-        },
-    );
-    ended?;
+    let locked = std::thread::scope(|scope| {
+        let lock = "SET lock_timeout = '30s'; BEGIN; LOCK pg_authid; ROLLBACK";
+        let locks = scope.spawn(move || locker.run(lock));
+        until("it waits", GO_ON_WITHIN, || {
+            Ok((locks.is_finished() || watcher.one(waits)? != "0").then_some(()))
+        })?;
+        client.run("COMMIT PREPARED 'user-catalog'")?;
+        anyhow::Ok(locks.join().expect("no panic in a client"))
+    })?;
     // It may have had to give way to a stream.
     ensure!(locked.as_ref().err().is_none_or(|error| error.state == "57014"), "{locked:?}");
     a.run(1, "DROP ROLE tp_late").map(drop)

@@ -54,6 +54,8 @@ thread_local! {
 
 /// How long to wait for the end of an abort round, and for others' decision of what was given up.
 const SETTLE_US: u64 = 3_000_000;
+/// For that decision on a node that is online: it needs all members, and one that has just joined may be recovering still.
+const NEWCOMER_US: u64 = 30_000_000;
 /// How long to wait for room in the table of transactions, holding locks as long, and how often to
 /// ask for it.
 const ROOM_US: u64 = 5_000_000;
@@ -575,7 +577,7 @@ fn lost_peers(missing: NodeSet, since: &mut Option<u64>) -> Option<Cause> {
 /// The transaction was left to others by a change of generation. Its rows stay locked here for a
 /// moment, so that the client can be told what became of it. Returns why it is aborted, if it is.
 fn await_settlement(gid: Gid, cause: Option<Cause>) -> Cause {
-    let end = proc::now().0 + SETTLE_US;
+    let began = proc::now();
     loop {
         match look().place.outcome {
             Some(Outcome::Aborted) => {
@@ -585,8 +587,15 @@ fn await_settlement(gid: Gid, cause: Option<Cause>) -> Cause {
             Some(Outcome::Committed) => break,
             None => {}
         }
-        let serves = cluster::state().is_some_and(|s| s.serves || s.moving);
-        if proc::now().0 >= end || !serves || proc::interrupted() {
+        let patience_us = match cluster::state() {
+            Some(state) if state.serves => NEWCOMER_US,
+            Some(state) if state.moving => SETTLE_US,
+            _ => 0,
+        };
+        let waited_us = proc::now().since(began);
+        let is_expired =
+            waited_us >= SETTLE_US && crate::pg::timeouts::statement_left_us() == Some(0);
+        if waited_us >= patience_us || is_expired || proc::interrupted() {
             break;
         }
         proc::wait(None, Some(20_000));

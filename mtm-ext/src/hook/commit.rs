@@ -574,10 +574,10 @@ fn lost_peers(missing: NodeSet, since: &mut Option<u64>) -> Option<Cause> {
     (now - start > SETTLE_US / 2).then_some(Cause::LostPeers(missing))
 }
 
-/// The transaction was left to others by a change of generation. Its rows stay locked here for a
-/// moment, so that the client can be told what became of it. Returns why it is aborted, if it is.
+/// The transaction was left to others by a change of generation. It is waited for, with its rows
+/// locked here, so that the client can be told what became of it. Returns why it is aborted, if it is.
 fn await_settlement(gid: Gid, cause: Option<Cause>) -> Cause {
-    let began = proc::now();
+    let (began, mut served_us) = (proc::now(), 0);
     loop {
         match look().place.outcome {
             Some(Outcome::Aborted) => {
@@ -587,12 +587,16 @@ fn await_settlement(gid: Gid, cause: Option<Cause>) -> Cause {
             Some(Outcome::Committed) => break,
             None => {}
         }
+        let waited_us = proc::now().since(began);
         let patience_us = match cluster::state() {
-            Some(state) if state.serves => NEWCOMER_US,
-            Some(state) if state.moving => SETTLE_US,
+            Some(state) if state.serves => {
+                served_us = waited_us;
+                NEWCOMER_US
+            }
+            // The newcomer may be left out again, after all that time.
+            Some(state) if state.moving => served_us + SETTLE_US,
             _ => 0,
         };
-        let waited_us = proc::now().since(began);
         let is_expired =
             waited_us >= SETTLE_US && crate::pg::timeouts::statement_left_us() == Some(0);
         if waited_us >= patience_us || is_expired || proc::interrupted() {

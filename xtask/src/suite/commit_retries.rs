@@ -87,14 +87,15 @@ fn commit_while_node_3_is_lost(a: &Arena) -> Result<Vec<Result<(), SqlError>>> {
     })
 }
 
-/// What is under way when a node joins is settled when that one is online. All other commits wait for it, too.
+/// What is under way when a node joins is settled when that one is online, or left out again. All other commits wait
+/// for that, too.
 fn nor_one_that_returns_slowly(a: &Arena) -> Result<()> {
     let three = a.cluster.node(3)?;
     a.run(
         1,
         &format!(
             "CREATE FUNCTION cr_slow(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
-               PERFORM pg_sleep(5) WHERE current_setting('port') = '{}'; RETURN n; END $$;
+               PERFORM pg_sleep(n) WHERE current_setting('port') = '{}'; RETURN n; END $$;
              CREATE TABLE cr_missed(id int PRIMARY KEY); CREATE INDEX ON cr_missed(cr_slow(id));
              CREATE TABLE cr_under_way(id int PRIMARY KEY)",
             three.port
@@ -102,7 +103,7 @@ fn nor_one_that_returns_slowly(a: &Arena) -> Result<()> {
     )?;
     three.kill()?;
     super::failover::go_on_without(a, 3)?;
-    a.run(1, "INSERT INTO cr_missed VALUES (1)")?;
+    a.run(1, "INSERT INTO cr_missed VALUES (4)")?;
     let (client, holder) = (a.on(1)?, super::failing::admin(a, 2)?);
     holder.run("BEGIN; LOCK cr_under_way")?;
     let (committed, joined) = Arena::both(
@@ -112,12 +113,12 @@ fn nor_one_that_returns_slowly(a: &Arena) -> Result<()> {
                 |query| until(query, WITHIN, || Ok((holder.one(query)? == "t").then_some(())));
             let waits = says("SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)");
             three.start()?;
-            // It joins behind the first row, and has yet to replay the second.
+            // It joins at the first row, and is given up after ten seconds of the second.
             let sleeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
             until("it replays", WITHIN, || {
                 Ok((super::failing::admin(a, 3)?.one(sleeps)? != "0").then_some(()))
             })?;
-            a.run(1, "INSERT INTO cr_missed VALUES (2)")?;
+            a.run(1, "INSERT INTO cr_missed VALUES (12)")?;
             waits.and_then(|()| says("SELECT 3 = ANY (gen_members) FROM mtm.status()"))
         },
     );

@@ -78,13 +78,10 @@ pub(crate) fn give_up(index: Oid) {
 /// Takes the invalid indexes of a table out of use, or with 0 of all, as far as an error has `said` them; returns whether there was one. Each node begins
 /// and ceases to write to such an index by itself, so the others may have committed what it refuses.
 pub fn give_up_invalid(table: u32, said: Option<&str>) -> bool {
-    const INVALID: &str = "SELECT indexrelid FROM pg_catalog.pg_index \
-         JOIN pg_catalog.pg_class AS c ON c.oid = indexrelid \
-         WHERE ($1 IS NULL OR indrelid = $1) AND indislive AND NOT indisvalid AND relkind = 'i' AND relpersistence <> 't'";
     xact::act_as_worker();
     sqlrun::in_transaction(|| {
-        let mut found = indexes(INVALID, table.into());
-        found.retain(|index| is_named(*index, said) && is_still_invalid(*index));
+        let is_live = |index| IndexState::of(index).is_some_and(|state| state.live);
+        let found = invalid_indexes(table.into(), said, is_live);
         for index in &found {
             set_dead(*index);
             let name = sqlrun::relation_name(*index);
@@ -97,43 +94,14 @@ pub fn give_up_invalid(table: u32, said: Option<&str>) -> bool {
     })
 }
 
-/// Drops what a failed REINDEX CONCURRENTLY has left, which only this node has: it may need what the others have dropped.
-/// Only what an error has `said`. Returns whether there was any.
-pub fn drop_leftovers(said: Option<&str>) -> bool {
-    const LEFT: &str = "SELECT indexrelid FROM pg_catalog.pg_index \
+/// The `wanted` ones of a table, or of all, that an error has `said`. They stay invalid until the transaction ends.
+pub fn invalid_indexes(table: Oid, said: Option<&str>, wanted: impl Fn(Oid) -> bool) -> Vec<Oid> {
+    const INVALID: &str = "SELECT indexrelid FROM pg_catalog.pg_index \
          JOIN pg_catalog.pg_class AS c ON c.oid = indexrelid \
-         WHERE ($1 IS NULL OR indrelid = $1) AND NOT indisvalid AND relkind = 'i' AND relpersistence <> 't' \
-           AND relname ~ '_cc(new|old)[0-9]*$'";
-    xact::act_as_worker();
-    sqlrun::in_transaction(|| {
-        let mut found = indexes(LEFT, pg_sys::InvalidOid);
-        found.retain(|index| is_named(*index, said) && is_still_invalid(*index));
-        for index in &found {
-            let name = sqlrun::relation_name(*index);
-            let object = pg_sys::ObjectAddress {
-                classId: pg_sys::RelationRelationId,
-                objectId: *index,
-                objectSubId: 0,
-            };
-            let flags = pg_sys::PERFORM_DELETION_INTERNAL.cast_signed();
-            // SAFETY: it exists; the table is locked first, as by DROP INDEX.
-            unsafe {
-                pg_sys::LockRelationOid(
-                    pg_sys::IndexGetRelation(*index, false),
-                    pg_sys::AccessExclusiveLock as i32,
-                );
-                pg_sys::performDeletion(
-                    &raw const object,
-                    pg_sys::DropBehavior::DROP_RESTRICT,
-                    flags,
-                );
-            }
-            pgrx::log!(
-                "multimaster: dropped index \"{name}\", which a failed REINDEX CONCURRENTLY has left"
-            );
-        }
-        !found.is_empty()
-    })
+         WHERE ($1 IS NULL OR indrelid = $1) AND NOT indisvalid AND relkind = 'i' AND relpersistence <> 't'";
+    let mut found = indexes(INVALID, table);
+    found.retain(|index| wanted(*index) && is_named(*index, said) && is_still_invalid(*index));
+    found
 }
 
 /// In whatever language. Without a text any index counts.

@@ -64,7 +64,7 @@ mod write_hooks;
 pub use apply::Applier;
 pub use conflicts::Catalog;
 pub(crate) use disabled_indexes::{calls_functions, give_up, give_up_calling, has_given_up};
-pub use disabled_indexes::{drop_leftovers, give_up_indexes, give_up_invalid};
+pub use disabled_indexes::{give_up_indexes, give_up_invalid, invalid_indexes};
 pub(crate) use domains::{has_checked_domains, refuse_new_checks, unchecked, without_checks};
 pub use encode::{Encoded, MOVED, RowEncoder, Unshippable};
 pub(crate) use error::changed_meanwhile;

@@ -15,6 +15,7 @@ checks!("own_obstacles":
     a_trigger_with_a_temporary_function,
     an_index_that_is_being_dropped,
     one_whose_drop_was_canceled,
+    one_for_which_a_rewritten_value_is_too_large,
     what_a_failed_reindex_has_left,
     unlogged_rows_of_a_detached_partition,
 );
@@ -98,17 +99,54 @@ fn an_index_that_is_being_dropped(a: &Arena) -> Result<()> {
     a.expect("SELECT count(*), to_regclass('oo_v') IS NULL FROM oo_long", "1,t")
 }
 
+/// The members have ceased to write to it, and who is away will never hear of that.
+fn half_dropped(a: &Arena, table: &str, index: &str) -> Result<()> {
+    let end = format!(
+        "SELECT pg_terminate_backend(pid, 20000) FROM pg_stat_activity WHERE query LIKE 'DROP INDEX%{index}'"
+    );
+    ensure!(while_dropped(a, (table, index), &end)?.is_err(), "it is dropped");
+    Ok(())
+}
+
 /// It takes duplicates in a replay, but is built anew with its table.
 fn one_whose_drop_was_canceled(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE oo_twice(id int PRIMARY KEY, v int); CREATE UNIQUE INDEX oo_once ON oo_twice(v)")?;
-    let end = "SELECT pg_terminate_backend(pid, 20000) FROM pg_stat_activity WHERE query LIKE 'DROP INDEX%oo_once'";
     crashed(a, || {
-        ensure!(while_dropped(a, ("oo_twice", "oo_once"), end)?.is_err(), "it is dropped");
+        half_dropped(a, "oo_twice", "oo_once")?;
         a.run(1, "INSERT INTO oo_twice VALUES (1, 1), (2, 1)")?;
         a.run(1, "ALTER TABLE oo_twice ALTER id TYPE bigint").map(drop)
     })?;
     a.expect("SELECT count(*) FROM oo_twice", "2")?;
     a.run(1, "DROP TABLE oo_twice").map(drop)
+}
+
+/// The server names the index only while the value would fit into a page. Other invalid indexes are spared then.
+fn one_for_which_a_rewritten_value_is_too_large(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE oo_other(id int PRIMARY KEY, v int); INSERT INTO oo_other VALUES (1, 1), (2, 1)")?;
+    fails(&a.on(1)?, "CREATE UNIQUE INDEX CONCURRENTLY oo_spared ON oo_other(v)", "23505")?;
+    for (digests, is_named) in [(200, true), (1000, false)] {
+        a.run(
+            1,
+            &format!(
+                "CREATE TABLE oo_large(id int PRIMARY KEY, v text);
+                 INSERT INTO oo_large SELECT 1, string_agg(md5(g::text), '') FROM generate_series(1, {digests}) g"
+            ),
+        )?;
+        fails(&a.on(1)?, "CREATE INDEX CONCURRENTLY oo_small ON oo_large(v)", "54000")?;
+        crashed(a, || {
+            half_dropped(a, "oo_large", "oo_small")?;
+            a.run(1, "ALTER TABLE oo_large ALTER id TYPE bigint").map(drop)
+        })?;
+        a.expect("SELECT pg_typeof(id) FROM oo_large", "bigint")?;
+        if is_named {
+            a.expect(
+                "SELECT indislive FROM pg_index WHERE indexrelid = 'oo_spared'::regclass",
+                "t",
+            )?;
+        }
+        a.run(1, "DROP TABLE oo_large")?;
+    }
+    a.run(1, "DROP TABLE oo_other").map(drop)
 }
 
 /// They keep it attached for as long as their node can refuse.

@@ -1,5 +1,6 @@
 //! The replicated steps, as an apply worker executes them.
 
+use super::removal::{address, remove};
 use super::steps::{is_complete, keep_name, table_of, target};
 use super::{detach, leftovers};
 use crate::ddl::applying::replays;
@@ -191,14 +192,6 @@ unsafe fn keep_predicate(model: pg_sys::Oid, copy: pg_sys::Oid, table: pg_sys::O
     }
 }
 
-const fn address(relation: pg_sys::Oid) -> pg_sys::ObjectAddress {
-    pg_sys::ObjectAddress {
-        classId: pg_sys::RelationRelationId,
-        objectId: relation,
-        objectSubId: 0,
-    }
-}
-
 /// CREATE INDEX of an index whose functions fail here: nothing is put into it, and nobody uses it until it is built anew.
 ///
 /// # Safety
@@ -316,14 +309,4 @@ unsafe fn drop(stmt: *const pg_sys::DropStmt, flags: Flags) -> bool {
         pg_sys::CommandCounterIncrement();
     }
     true
-}
-
-/// Deletes a relation on which nothing depends.
-unsafe fn remove(relation: pg_sys::Oid, flags: u32) {
-    let object = address(relation);
-    let flags = (pg_sys::PERFORM_DELETION_INTERNAL | flags) as i32;
-    // SAFETY: the relation exists and is open nowhere in this process.
-    unsafe {
-        pg_sys::performDeletion(&raw const object, pg_sys::DropBehavior::DROP_RESTRICT, flags);
-    }
 }

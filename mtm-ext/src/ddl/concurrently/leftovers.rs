@@ -1,9 +1,10 @@
 //! What a failed REINDEX CONCURRENTLY leaves is on its own node only. It stays invalid, so that it is not compared, and can
 //! be dropped.
 
+use super::removal::remove;
 use crate::ddl::permission_checks::{Right, has};
-use crate::pg::{catalog, sqlrun};
-use crate::report;
+use crate::pg::{catalog, sqlrun, xact};
+use crate::{report, rows};
 use pgrx::pg_sys::{self, Oid};
 
 /// Whether an index that is invalid, or was a moment ago, has the name that the server gives those.
@@ -34,4 +35,26 @@ pub(super) fn keep_invalid(index: Oid) {
         "A failed REINDEX CONCURRENTLY has left it, on this node only.",
         "Drop it.",
     );
+}
+
+/// For a replay: one may need what the other nodes have dropped. Only what an error has `said`; returns whether there
+/// was any.
+pub(crate) fn drop_all(said: Option<&str>) -> bool {
+    xact::act_as_worker();
+    sqlrun::in_transaction(|| {
+        let found = rows::invalid_indexes(pg_sys::InvalidOid, said, is_one);
+        for index in &found {
+            let name = sqlrun::relation_name(*index);
+            // SAFETY: it exists; the table is locked first, as by DROP INDEX.
+            unsafe {
+                let table = pg_sys::IndexGetRelation(*index, false);
+                pg_sys::LockRelationOid(table, pg_sys::AccessExclusiveLock.cast_signed());
+                remove(*index, 0);
+            }
+            pgrx::log!(
+                "multimaster: dropped index \"{name}\", which a failed REINDEX CONCURRENTLY has left"
+            );
+        }
+        !found.is_empty()
+    })
 }

@@ -19,9 +19,10 @@ mod apply;
 mod definition;
 mod detach;
 mod duplicates;
-mod leftovers;
+pub(crate) mod leftovers;
 pub(crate) mod lenience;
 mod peers;
+mod removal;
 mod roles;
 mod steps;
 

@@ -2,6 +2,7 @@
 
 use super::Replay;
 use super::prepared_locks::{self, is_prepared_by_user};
+use crate::ddl::concurrently::leftovers;
 use crate::ddl::temporary_obstacles;
 use crate::health::{self, Cause};
 use crate::pg::bgworker::{self, Caught};
@@ -274,17 +275,17 @@ pub fn apply_committed(applier: &mut Applier, gid: &Gid, task: &[u8], done: impl
 fn removes_obstacle(caught: &Caught, may_end_sessions: &mut bool) -> bool {
     let (is_of_statement, table) = (ddl::failed_statement().is_some(), rows::failing_table());
     let text = format!("{} {}", caught.message, caught.detail);
-    // Of a value that is far too large for an index the server does not say for which.
-    let said = (&caught.sqlstate != b"54000").then_some(&text[..]);
+    let said = Some(&text[..]);
+    let clear_indexes = |said| leftovers::drop_all(said) || rows::give_up_invalid(0, said);
     let remove = || match &caught.sqlstate {
         // What an index says of a row.
-        b"54000" | b"23505" | b"23P01" if is_of_statement => {
-            rows::drop_leftovers(said) || rows::give_up_invalid(0, said)
-        }
+        b"23505" | b"23P01" if is_of_statement => clear_indexes(said),
+        // Of a value that is far too large for an index the server does not say for which.
+        b"54000" if is_of_statement => clear_indexes(said) || clear_indexes(None),
         b"54000" | b"23P01" => table != 0 && rows::give_up_invalid(table, None),
         // Something needs an object, or has its name.
         b"2BP01" | b"0A000" | b"42710" | b"42723" | b"42P07" if is_of_statement => {
-            let has_removed = rows::drop_leftovers(said) || temporary_obstacles::drop_orphans();
+            let has_removed = leftovers::drop_all(said) || temporary_obstacles::drop_orphans();
             if !has_removed && core::mem::take(may_end_sessions) {
                 temporary_obstacles::end_sessions();
             }

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, VecDeque};
 const QUEUE: usize = 32;
 /// What a worker may have before it: nobody else takes it while the worker is busy with another.
 const QUEUE_BYTES: usize = 32 * 1024;
-/// When no worker can be started, it is tried again after so long.
+/// When the server has no memory or no process for a worker, it is asked again after so long.
 const AGAIN_US: u64 = 5_000_000;
 
 /// A worker, as its receiver sees it.
@@ -108,7 +108,7 @@ impl Crew {
     }
 
     fn start(&mut self) {
-        if proc::now() < self.start_again {
+        if proc::now() < self.start_again || shmem::workers(|all| all.iter().all(|w| w.used)) {
             return;
         }
         // Until there is one more.

@@ -177,6 +177,7 @@ impl Pending {
         self.moving.clear();
         self.extent = Extent::All;
         self.is_replica = false;
+        self.has_news = false;
     }
 
     /// The origin's session made no such checks: none are made here.

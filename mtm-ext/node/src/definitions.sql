@@ -50,7 +50,7 @@ WITH parts AS (
 ), shown AS (
     SELECT r.* FROM relations AS r
      WHERE r.linked_to IS NULL OR r.linked_to NOT IN (SELECT l.oid::bigint FROM locals AS l)
-), with_code AS (
+), with_code AS MATERIALIZED (
     -- Tables of which something needs functions, operators or domains of users, and their relatives: ALTER TABLE
     -- goes through all of them.
     WITH RECURSIVE found(oid) AS (

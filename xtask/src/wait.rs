@@ -16,8 +16,8 @@ pub fn say_whole_steps() {
 
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 
-/// Asks `probe` until it answers with a value. One that takes long is asked less often: it would take the processors from
-/// what it waits for.
+/// Asks `probe` until it answers with a value. It is asked less often the longer it takes, or has said nothing: it would
+/// take the processors from what it waits for.
 ///
 /// # Errors
 /// After `limit`, with what `probe` said last.
@@ -54,7 +54,8 @@ fn poll<T>(
         if let Ok(Some(value)) = answer {
             return Ok(value);
         }
-        if start.elapsed() > limit {
+        let waited = start.elapsed();
+        if waited > limit {
             match answer {
                 Err(error) => {
                     return Err(
@@ -64,7 +65,7 @@ fn poll<T>(
                 Ok(_) => bail!("not within {:.0} s: {what}", limit.as_secs_f64()),
             }
         }
-        let pause = (asked.elapsed() * 3).min(start.elapsed() / 5);
+        let pause = (asked.elapsed() * 3).clamp(waited / 10, waited / 5);
         std::thread::sleep(pause.clamp(SHORTEST_PAUSE, longest_pause));
     }
 }

@@ -73,11 +73,13 @@ impl Release {
         unpack.arg("-xf").arg(&packed).arg("-C").arg(&sources);
         succeed(unpack, "tar")?;
 
+        // With other versions of its dependencies, all of them would be compiled once more.
+        std::fs::copy(repository().join("Cargo.lock"), sources.join("Cargo.lock"))?;
         let target = home.join("target");
         artefacts::copy_dependencies(&target)?;
         let mut cargo = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".into()));
         cargo.current_dir(&sources).env("CARGO_TARGET_DIR", &target);
-        cargo.args(["build", "--package", "mtm-ext", "--locked", "--release"]);
+        cargo.args(["build", "--package", "mtm-ext", "--release"]);
         for own in ["core", "dmq", "ext", "generations", "logrep", "node", "paxos"] {
             for setting in
                 ["opt-level=0", "debug=false", "debug-assertions=true", "overflow-checks=true"]

@@ -200,6 +200,7 @@ fn run_all(options: &Options, logs: Logs) -> Tally {
         drop(building);
         for layer in [Layer::Cluster, Layer::Torture, Layer::Package, Layer::Newest] {
             sum.add(run_timed(layer, options, &logs));
+            sum.remind();
         }
         sum.add(beside.join().unwrap_or_else(|_| failed("a layer panicked".to_owned())));
     });

@@ -518,6 +518,13 @@ impl Tally {
         self.failed += 1;
         self.failures.push(what);
     }
+
+    /// Says again what has failed. Of a run that is stopped only the last lines may be left.
+    pub fn remind(&self) {
+        for what in &self.failures {
+            println!("failed so far: {}", what.lines().take(2).collect::<Vec<_>>().join(":"));
+        }
+    }
 }
 
 /// Names of all checks.
@@ -646,6 +653,7 @@ fn work(
             on_machine(false, || arena.cluster.renew("failed"))?;
         }
         run_group(&mut arena, &group, order, tally)?;
+        tally.remind();
     }
     if plan.keep || tally.failed > 0 {
         arena.cluster.stop_all()?;

@@ -4,6 +4,7 @@
 
 use crate::artefacts::{Profile, build, build_mtmctl};
 use crate::host::{NEWEST, default_directory, repository, this_program, yield_to_others};
+use crate::suite::long::{LONG, Length};
 use crate::suite::{Plan, Reuse, Tally};
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
@@ -98,6 +99,9 @@ pub struct Options {
     layer: Layer,
     /// Only checks of the cluster or of containers whose name contains one of these (cluster: ^ is its beginning); pgsuite, isolation, applications: only these.
     filter: Vec<String>,
+    /// Which of the cluster checks (default: short for all layers, else any).
+    #[arg(long, value_enum)]
+    length: Option<Length>,
     /// Leave the cluster's data behind.
     #[arg(long)]
     keep: bool,
@@ -204,6 +208,9 @@ fn run_all(options: &Options, logs: Logs) -> Tally {
         }
         sum.add(beside.join().unwrap_or_else(|_| failed("a layer panicked".to_owned())));
     });
+    if length(options) == Length::Short {
+        println!("Not run: {} long checks; --length any includes them.", LONG.len());
+    }
     sum
 }
 
@@ -216,6 +223,10 @@ fn own_process(options: &Options, arguments: &[&str]) -> Result<Command> {
 
 fn clusters(options: &Options) -> u8 {
     options.clusters.unwrap_or(if options.layer == Layer::All { 2 } else { 1 })
+}
+
+fn length(options: &Options) -> Length {
+    options.length.unwrap_or(if options.layer == Layer::All { Length::Short } else { Length::Any })
 }
 
 fn reuse(options: &Options) -> Reuse {
@@ -341,7 +352,7 @@ fn run_layer(layer: Layer, options: &Options, logs: &Logs) -> Result<Option<Tall
                 let mut checks = own_process(options, &arguments)?;
                 checks
                     .args((reuse(options) != Reuse::Never).then_some("--reuse"))
-                    .arg("cluster")
+                    .args(["--length", length(options).word(), "cluster"])
                     .args(ON_NEWEST);
                 tally.add(observe(checks, logs, "newest")?);
             }
@@ -390,6 +401,7 @@ fn fuzzers_compile(cargo: &str, logs: &Logs) -> Result<Tally> {
 fn plan(options: &Options, filter: Vec<String>) -> Result<Plan> {
     Ok(Plan {
         filter,
+        length: length(options),
         dir: options.dir.clone(),
         keep: options.keep,
         profile: Profile::choose(options.profile)?,

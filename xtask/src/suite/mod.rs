@@ -75,6 +75,7 @@ mod lock_extent;
 mod lock_names;
 mod lock_table;
 mod log_messages;
+pub mod long;
 mod lost_proxies;
 mod maintenance;
 mod many_rows;
@@ -444,6 +445,8 @@ const NODES: usize = 3;
 pub struct Plan {
     /// Only checks whose full name contains one of these; all if empty.
     pub filter: Vec<String>,
+    /// Only those of this length.
+    pub length: long::Length,
     /// Where the cluster goes; the usual place if nothing is said.
     pub dir: Option<PathBuf>,
     /// Leave the cluster running.
@@ -552,8 +555,8 @@ pub fn run(plan: &Plan) -> Result<Tally> {
 fn run_in(dir: PathBuf, plan: &Plan) -> Result<Tally> {
     let wanted = |check: &&Check| {
         let name = check.full_name();
-        plan.filter.is_empty()
-            || plan.filter.iter().any(|part| format!("^{name}").contains(part.as_str()))
+        let is_named = |part: &String| format!("^{name}").contains(part.as_str());
+        plan.length.fits(&name) && (plan.filter.is_empty() || plan.filter.iter().any(is_named))
     };
     let on_demand = if plan.filter.is_empty() { &[][..] } else { ON_DEMAND };
     let groups = GROUPS.iter().chain(on_demand);
@@ -765,10 +768,19 @@ fn words_of(panic: &(dyn std::any::Any + Send)) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn checks_that_run_alone_are_there() {
+    fn listed_checks_are_there() {
         let names = super::names();
-        for name in super::ALONE {
+        for name in super::ALONE.iter().chain(super::long::LONG) {
             assert!(names.iter().any(|known| known == name), "{name}");
+        }
+    }
+
+    #[test]
+    fn each_group_has_short_checks() {
+        for group in super::GROUPS {
+            let is_short =
+                |check: &super::Check| super::long::Length::Short.fits(&check.full_name());
+            assert!(group.iter().any(is_short), "{}", group[0].group);
         }
     }
 

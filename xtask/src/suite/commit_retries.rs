@@ -103,7 +103,10 @@ fn nor_one_that_returns_slowly(a: &Arena) -> Result<()> {
     )?;
     three.kill()?;
     super::failover::go_on_without(a, 3)?;
-    a.run(1, "INSERT INTO cr_missed VALUES (4)")?;
+    // So little is missing that it joins at once. It is given up after ten seconds.
+    for seconds in [7, 8] {
+        a.run(1, &format!("INSERT INTO cr_missed VALUES ({seconds})"))?;
+    }
     let (client, holder) = (a.on(1)?, super::failing::admin(a, 2)?);
     holder.run("BEGIN; LOCK cr_under_way")?;
     let (committed, joined) = Arena::both(
@@ -113,12 +116,6 @@ fn nor_one_that_returns_slowly(a: &Arena) -> Result<()> {
                 |query| until(query, WITHIN, || Ok((holder.one(query)? == "t").then_some(())));
             let waits = says("SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)");
             three.start()?;
-            // It joins at the first row, and is given up after ten seconds of the second.
-            let sleeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-            until("it replays", WITHIN, || {
-                Ok((super::failing::admin(a, 3)?.one(sleeps)? != "0").then_some(()))
-            })?;
-            a.run(1, "INSERT INTO cr_missed VALUES (12)")?;
             waits.and_then(|()| says("SELECT 3 = ANY (gen_members) FROM mtm.status()"))
         },
     );

@@ -1,7 +1,7 @@
 //! The long checks, for which a run of all layers has no time.
 //!
-//! Each takes more than ten seconds on two cores, and its group has shorter checks of the same subject. The first check of
-//! each promise of the cluster stays out of this list, however long it takes.
+//! Each takes about ten seconds or more on two cores, and its group has other checks. Some as long stay out of this list:
+//! those that CI must not be without, such as `early::nothing_acknowledged_is_lost`.
 
 use clap::ValueEnum;
 

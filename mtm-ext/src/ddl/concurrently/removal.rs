@@ -11,6 +11,9 @@ pub(super) const fn address(relation: pg_sys::Oid) -> pg_sys::ObjectAddress {
 }
 
 /// Deletes a relation on which nothing depends.
+///
+/// # Safety
+/// Inside a transaction. The relation exists and is open nowhere in this process.
 pub(super) unsafe fn remove(relation: pg_sys::Oid, flags: u32) {
     let object = address(relation);
     let flags = (pg_sys::PERFORM_DELETION_INTERNAL | flags) as i32;

@@ -5,7 +5,7 @@
 
 use super::dns::{self, Lookup, Way};
 use super::proc::{self, Interest};
-use super::shmem;
+use super::{shmem, silence};
 use core::fmt::Write;
 use core::sync::atomic::{AtomicU64, Ordering};
 use mtm_core::NodeId;
@@ -90,6 +90,8 @@ pub struct Conn {
     replicates: bool,
     /// The node at the other end, if no answer is waited for once it is lost.
     node: Option<NodeId>,
+    /// The [limit of silence](silence) that its socket has; `None` if the user has set one.
+    silence_ms: Option<i32>,
     /// What to begin when an answer is slow to come.
     pub(super) when_slow: Option<fn() -> Meanwhile>,
 }
@@ -206,9 +208,19 @@ pub fn options(conninfo: &str) -> Result<Vec<(String, String)>, String> {
             pq::PQfreemem(why.cast());
             return Err(text.unwrap_or_else(|| "out of memory".to_owned()));
         }
-        let mut option = options;
-        let mut found = Vec::new();
-        while !(*option).keyword.is_null() {
+        Ok(take_options(options))
+    }
+}
+
+/// Those that have a value.
+///
+/// # Safety
+/// An array of libpq's that ends with a null keyword, or null. It is freed here.
+unsafe fn take_options(options: *mut pq::PQconninfoOption) -> Vec<(String, String)> {
+    let (mut option, mut found) = (options, Vec::new());
+    // SAFETY: the caller's promise.
+    unsafe {
+        while !option.is_null() && !(*option).keyword.is_null() {
             if !(*option).val.is_null() {
                 let text = |text| CStr::from_ptr(text).to_string_lossy().into_owned();
                 found.push((text((*option).keyword), text((*option).val)));
@@ -216,8 +228,8 @@ pub fn options(conninfo: &str) -> Result<Vec<(String, String)>, String> {
             option = option.add(1);
         }
         pq::PQconninfoFree(options);
-        Ok(found)
     }
+    found
 }
 
 /// There is no connection when there should be one at the latest.
@@ -327,8 +339,15 @@ impl Conn {
         // SAFETY: a new connection, and a function that needs no argument.
         unsafe { pq::PQsetNoticeProcessor(raw, Some(log_notice), core::ptr::null_mut()) };
         let replicates = extra.iter().any(|(key, _)| *key == "replication");
-        let conn =
-            Self { raw, id: new_id(), patience_us: None, replicates, node: None, when_slow: None };
+        let conn = Self {
+            raw,
+            id: new_id(),
+            patience_us: None,
+            replicates,
+            node: None,
+            silence_ms: None,
+            when_slow: None,
+        };
         // SAFETY: `raw` is a connection being made.
         if unsafe { pq::PQstatus(raw) } == pq::ConnStatusType::CONNECTION_BAD {
             return Err(conn.error());
@@ -345,6 +364,8 @@ impl Conn {
             pq::PostgresPollingStatusType::PGRES_POLLING_WRITING => Ok(Step::Write),
             pq::PostgresPollingStatusType::PGRES_POLLING_OK => {
                 self.set_nonblocking()?;
+                self.silence_ms = (!self.has_option("tcp_user_timeout")).then_some(0);
+                self.limit_silence();
                 Ok(Step::Done)
             }
             _ => Err(self.error()),
@@ -384,6 +405,21 @@ impl Conn {
         if unsafe { pq::PQsetnonblocking(self.raw, 1) } == 0 { Ok(()) } else { Err(self.error()) }
     }
 
+    /// Whether the connection string sets it, or its service.
+    fn has_option(&self, keyword: &str) -> bool {
+        // SAFETY: an open connection; the array is a copy.
+        unsafe { take_options(pq::PQconninfo(self.raw)) }.iter().any(|(one, _)| one == keyword)
+    }
+
+    /// The limit follows a setting, which may change while the connection lasts.
+    fn limit_silence(&mut self) {
+        let wanted = silence::limit_ms();
+        if self.silence_ms.is_some_and(|ms| ms != wanted) {
+            silence::set_limit(self.fd(), wanted);
+            self.silence_ms = Some(wanted);
+        }
+    }
+
     /// Names this connection among all that this process makes.
     pub const fn id(&self) -> u64 {
         self.id
@@ -417,6 +453,7 @@ impl Conn {
     /// # Errors
     /// When the connection is broken.
     pub fn flush(&mut self) -> Result<bool, ConnError> {
+        self.limit_silence();
         // SAFETY: an open connection.
         match unsafe { pq::PQflush(self.raw) } {
             0 => Ok(true),

@@ -43,6 +43,7 @@ pub mod row_lockers;
 pub mod segment;
 pub mod session;
 pub mod shmem;
+mod silence;
 pub mod spi;
 pub mod sqlrun;
 pub mod sweep;

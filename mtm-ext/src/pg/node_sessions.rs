@@ -7,7 +7,7 @@ use super::awaits_sessions::AwaitsSessions;
 use super::conn::{Conn, ConnError};
 use super::proc::{self, ProcNo};
 use super::shmem::{self, Errand, Opener};
-use super::sqlrun;
+use super::{silence, sqlrun};
 use core::cell::Cell;
 use core::ffi::CStr;
 use core::sync::atomic::Ordering;
@@ -17,6 +17,10 @@ use mtm_core::{NodeId, NodeSet};
 const ORIGIN: &CStr = c"mtm_node.origin";
 /// That with the pid of its process there.
 const CLIENT: &CStr = c"mtm_node.client";
+/// So many keepalives fit into the limit of silence: a single one may be lost.
+const PROBES: i32 = 6;
+/// The kernel takes no longer one between two of them.
+const LONGEST_PAUSE_S: i32 = i16::MAX as i32;
 
 thread_local! {
     /// This may be such a session, and has not begun a statement yet.
@@ -40,10 +44,17 @@ pub fn connect(
     let [origin, client] = [ORIGIN, CLIENT].map(CStr::to_string_lossy);
     let mut settings = format!("-c {origin}={me} -c {client}={}", proc::my_pid());
     let mut keywords = keywords.to_vec();
-    // A node that is cut off leaves nobody out. Keepalives tell it of connections that the others have given up.
+    // A node that is cut off leaves nobody out, nor does one that has lost this connection alone. Keepalives tell both ends.
+    let pause_s = (silence::limit_ms() / 1000 / PROBES).clamp(1, LONGEST_PAUSE_S).to_string();
+    let probes = PROBES.to_string();
     if !conninfo.contains("keepalives") {
-        settings.push_str(" -c tcp_keepalives_idle=30");
-        keywords.push(("keepalives_idle", "30"));
+        let given = [
+            ("keepalives_idle", &*pause_s),
+            ("keepalives_interval", &*pause_s),
+            ("keepalives_count", &*probes),
+        ];
+        settings.extend(given.map(|(name, value)| format!(" -c tcp_{name}={value}")));
+        keywords.extend(given);
     }
     keywords.push(("options", &settings));
     let watched = Some(node).filter(|node| !header.lost_set().contains(*node));

@@ -77,6 +77,7 @@ pub const LONG: &[&str] = &[
     "partition::a_server_without_postmaster_keeps_its_promises",
     "partition::no_old_reads_of_what_one_has_acknowledged_that_is_cut_off",
     "partition::no_old_reads_when_one_is_not_heard",
+    "partition::so_are_all_other_connections",
     "partition::who_comes_back_puts_out_nobody",
     "peers::killed_one_after_the_other",
     "peers::one_lets_in_and_does_not_answer",

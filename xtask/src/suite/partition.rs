@@ -31,6 +31,8 @@ checks!("partition":
     a_server_without_postmaster_keeps_its_promises,
     one_pair_cut,
     who_comes_back_puts_out_nobody,
+    a_forgotten_stream_is_made_anew,
+    so_are_all_other_connections,
 );
 
 /// What has to happen does so within this time, on a busy machine, too.
@@ -77,6 +79,17 @@ impl Net {
         for &(from, to) in ways {
             self.0.net.set(from, to, STALLED);
         }
+    }
+
+    /// A firewall forgets those connections to a node that match a condition on `pg_stat_activity`.
+    fn forget(&self, id: usize, condition: &str) -> Result<()> {
+        let ports = format!("SELECT client_port FROM pg_stat_activity WHERE {condition}");
+        let ports = self.node(id)?.connect_as(DATABASE, "mtm_admin")?.run(&ports)?;
+        let ports: Vec<u16> =
+            ports.iter().flatten().flatten().filter_map(|port| port.parse().ok()).collect();
+        ensure!(!ports.is_empty(), "node {id} has no connection with {condition}");
+        self.0.net.forget(id, &ports);
+        Ok(())
     }
 
     fn status(&self, id: usize) -> Result<String> {
@@ -132,9 +145,7 @@ impl Net {
 
 impl Drop for Net {
     fn drop(&mut self) {
-        for node in &self.0.cluster.nodes {
-            let _ = node.kill();
-        }
+        let _ = self.0.cluster.each(Server::discard);
     }
 }
 
@@ -189,6 +200,32 @@ fn who_comes_back_puts_out_nobody(a: &Arena) -> Result<()> {
                 ensure!(said == 0, "node {id} has logged \"{left}\"");
             }
         }
+        Ok(())
+    })
+}
+
+/// The nodes hear each other, and one gets no rows. Their sender notices nothing, and keeps its slot.
+fn a_forgotten_stream_is_made_anew(a: &Arena) -> Result<()> {
+    with_net(a, |net| {
+        let reader = "SELECT active_pid FROM pg_replication_slots WHERE slot_name = 'mtm_slot_2'";
+        net.forget(1, &format!("pid = ({reader})"))?;
+        let begun = Instant::now();
+        net.on(1)?.run("INSERT INTO seen VALUES (1)")?;
+        super::note(format!("a commit has waited for {:.1?}", begun.elapsed()));
+        Ok(())
+    })
+}
+
+/// Also those by which a transaction has locked a table on the other nodes.
+fn so_are_all_other_connections(a: &Arena) -> Result<()> {
+    with_net(a, |net| {
+        let locker = net.on(1)?;
+        locker.run("BEGIN; LOCK seen")?;
+        (1..=3).try_for_each(|id| net.forget(id, "client_port > 0"))?;
+        let begun = Instant::now();
+        drop(locker);
+        (1..=3).try_for_each(|id| net.writes(id, i32::try_from(id)?))?;
+        super::note(format!("all nodes have written after {:.1?}", begun.elapsed()));
         Ok(())
     })
 }

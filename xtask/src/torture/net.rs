@@ -10,10 +10,12 @@
 //! Bytes from a to b travel on connections that a opened and on connections that b opened; the
 //! *way* a -> b is both. A way can be stalled (nothing arrives, nothing is lost, and nobody is
 //! told, as when packets are dropped), delayed, or stalled now and then by chance, which is what
-//! lost packets look like to a TCP stream. A connection can also be reset.
+//! lost packets look like to a TCP stream. A connection can also be reset, or forgotten as by a firewall:
+//! then its packets are dropped for good, so not even the kernels hear each other.
 
 use super::dice::Dice;
 use anyhow::{Context, Result};
+use socket2::{SockFilter, SockRef};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +31,8 @@ const CHUNK: usize = 16 * 1024;
 const IN_FLIGHT: usize = 64;
 /// How long one direction goes on after the other has ended.
 const LINGER: Duration = Duration::from_secs(5);
+/// A filter for a socket that lets no packet in: `BPF_RET | BPF_K` with a length of 0.
+const NO_PACKET: [SockFilter; 1] = [SockFilter::new(6, 0, 0, 0)];
 
 /// What one way does to the bytes on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -50,6 +54,8 @@ const RETRANSMISSION_MS: [u64; 3] = [200, 400, 1200];
 struct Pair {
     forth: watch::Sender<Way>,
     reset: watch::Sender<u64>,
+    /// The connections that were forgotten last.
+    forgotten: watch::Sender<Vec<u16>>,
 }
 
 /// All proxies.
@@ -77,6 +83,7 @@ impl Network {
                 .map(|_| Pair {
                     forth: watch::Sender::new(Way::default()),
                     reset: watch::Sender::new(0),
+                    forgotten: watch::Sender::default(),
                 })
                 .collect(),
         );
@@ -119,6 +126,13 @@ impl Network {
     pub fn reset(&self, one: usize, two: usize) {
         for pair in [self.at(one, two), self.at(two, one)] {
             pair.reset.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Drops all further packets of the open connections to a node that it sees coming from these ports.
+    pub fn forget(&self, to: usize, ports: &[u16]) {
+        for from in 1..=self.nodes {
+            self.at(from, to).forgotten.send_replace(ports.to_vec());
         }
     }
 
@@ -167,12 +181,21 @@ async fn relay(client: TcpStream, link: &Link, dice: &Dice) {
         return;
     };
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
+    let mut forgotten = link.pairs[link.there].forgotten.subscribe();
+    let port = server.local_addr().map_or(0, |address| address.port());
+    let sockets = [&client, &server].map(|end| SockRef::from(end).try_clone());
+    let forget = async {
+        while forgotten.changed().await.is_ok() && !forgotten.borrow().contains(&port) {}
+        sockets.iter().flatten().for_each(|end| _ = end.attach_filter(&NO_PACKET));
+        std::future::pending::<()>().await;
+    };
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
     let one = carry(from_client, to_server, forth, dice.child(1));
     let two = carry(from_server, to_client, back, dice.child(2));
     tokio::pin!(one, two);
     tokio::select! {
+        () = forget => {}
         () = &mut one => { let _ = tokio::time::timeout(LINGER, two).await; }
         () = &mut two => { let _ = tokio::time::timeout(LINGER, one).await; }
     }
@@ -274,6 +297,22 @@ mod tests {
             network.heal();
             assert_eq!(hears(&mut stream, 5000).unwrap(), b"two");
         }
+    }
+
+    #[test]
+    fn a_forgotten_connection_is_not_even_acknowledged() {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let network = Network::start(&[1, server.local_addr().unwrap().port()], 7).unwrap();
+        let mut stream = std::net::TcpStream::connect(("127.0.0.1", network.port(1, 2))).unwrap();
+        SockRef::from(&stream).set_tcp_user_timeout(Some(Duration::from_millis(300))).unwrap();
+        stream.write_all(b"1").unwrap();
+        let (mut other, from) = server.accept().unwrap();
+        assert_eq!(hears(&mut other, 5000).unwrap(), b"1");
+        network.forget(2, &[from.port()]);
+        let broken = crate::wait::until("the kernel gives up", Duration::from_secs(30), || {
+            Ok(stream.write_all(b"2").err())
+        });
+        assert_eq!(broken.unwrap().kind(), std::io::ErrorKind::TimedOut);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::pg::waitset::{WaitSet, Watch};
 use crate::pg::{bgworker, pipe, proc, shmem, xact};
 use crate::plugin::parts::{self, Joiner};
 use crate::rows::function_timeout;
-use crate::{guc, identity};
+use crate::{cluster, guc, identity};
 use core::sync::atomic::Ordering;
 use lost_log::note_lost_log;
 use mtm_core::{Instant, Lsn, NodeId};
@@ -38,6 +38,11 @@ const LEFT_US: u64 = 1_000_000;
 const LEFT_LOOK_US: u64 = 5_000;
 /// What it says until then.
 const OBJECT_IN_USE: &str = "55006";
+/// After so long it is told: the end of that connection may never reach it.
+const UNNOTICED_US: u64 = 200_000;
+/// Ends the walsender of this node's earlier stream; its slot's name follows.
+const END_EARLIER: &str = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_replication \
+     JOIN pg_catalog.pg_replication_slots ON active_pid = pid WHERE application_name = 'mtm_receiver' AND slot_name = ";
 /// How often to look whether the peer has let this node connect.
 const ADMISSION_US: u64 = 10_000;
 /// How often to look whether an earlier receiver of the same stream has ended.
@@ -265,6 +270,10 @@ impl Receiver {
                 return Err(error);
             }
             conn.end_answer()?;
+            // Only a server that has let this node's messages in is the peer: another one's slot may have the same name.
+            if proc::now().since(begun) > UNNOTICED_US && cluster::is_linked(self.origin) {
+                conn.query(&format!("{END_EARLIER}'mtm_slot_{me}'"), &[])?;
+            }
             self.pause(LEFT_LOOK_US);
         }
         let peer = shmem::peer(self.origin);

@@ -99,6 +99,8 @@ pub const MOST_WAITING: usize = 1024;
 const MOST_SPANS: usize = 256;
 /// For how many tables rights are kept.
 const TABLES: usize = 1024;
+/// So many of them share a set of places. With one each, some two of fifty tables would keep pushing each other out.
+const WAYS: usize = 8;
 /// A way to lock rows of a table that was not used for so long keeps nobody asking, in microseconds.
 const UNUSED_US: u64 = 1_000_000;
 /// Who waits asks again so often, in microseconds.
@@ -275,13 +277,16 @@ impl Shared {
         used.take(self.n_waiting as usize).last().map_or(0, |(at, _)| at + 1)
     }
 
-    /// What is known of a table. Another one may have taken its place: then its rows are asked for again.
+    /// What is known of a table. It loses its place when it is the least recently used of its set: then its rows are asked
+    /// for again.
     fn table(&mut self, name: u64) -> &mut Table {
-        let table = &mut self.tables[name as usize % TABLES];
-        if table.name != name {
-            *table = Table::new(name);
-        }
-        table
+        let set = &mut self.tables[name as usize % (TABLES / WAYS) * WAYS..][..WAYS];
+        let at = set.iter().position(|table| table.name == name).unwrap_or_else(|| {
+            set[WAYS - 1] = Table::new(name);
+            WAYS - 1
+        });
+        set[..=at].rotate_right(1);
+        &mut set[0]
     }
 }
 

@@ -1040,6 +1040,19 @@ fn many_tables_leave_a_transaction_its_requests() {
 }
 
 #[test]
+fn tables_with_similar_names_keep_their_rights() {
+    let mut world = World::new(1, 3, 1, false);
+    world.now = 10_000_000;
+    let mut asked = 0;
+    for row in (0..100).flat_map(|key| (1..=8).map(move |table| Row::new(table << 32 | 7, key))) {
+        let wish = world.want(0, 0, row, Strength::Update);
+        assert!(world.gets(0, 0, wish));
+        asked += usize::from(wish != Wish::Has);
+    }
+    assert_eq!(asked, 8, "once for each table");
+}
+
+#[test]
 fn a_check_passes_a_row_that_was_not_changed_after_all() {
     let mut world = World::new(1, 2, 1, false);
     let (alive, now) = (world.alive, Instant(world.now));

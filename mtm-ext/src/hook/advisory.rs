@@ -65,15 +65,20 @@ pub fn lock(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
     if stay_here() {
         return advisory::take(key, mode, span, waits);
     }
-    let me = proc::my_procno() as usize;
     join();
-    if span == Span::Transaction {
+    let got = lock_everywhere(key, mode, span, waits);
+    if got && span == Span::Transaction {
         LOCKED.with_borrow_mut(|locked| {
             if locked.len() <= MOST_LEFT && !locked.contains(&(key, mode)) {
                 locked.push((key, mode));
             }
         });
     }
+    got
+}
+
+fn lock_everywhere(key: Key, mode: Mode, span: Span, waits: bool) -> bool {
+    let me = proc::my_procno() as usize;
     let has = advisory::has(key, Mode::Exclusive) || advisory::has(key, mode);
     if has || !session::writes(Protocol::THIRD) {
         return advisory::take(key, mode, span, waits);

@@ -6,6 +6,7 @@ use super::failover::{BACK_WITHIN, GO_ON_WITHIN, all_online};
 use super::row_waits::while_waits;
 use super::settings::Trio;
 use crate::cluster::Kind;
+use crate::server::compile_module;
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -18,6 +19,7 @@ checks!("advisory":
     counted_and_released,
     a_release_wakes_who_waits,
     a_transactions_lock_ends_when_all_see_its_commit,
+    locks_that_it_has_only_tried_hold_up_nobody,
     in_functions_views_and_prepared_statements,
     a_function_with_a_similar_word_is_inlined,
     calls_outside_of_queries,
@@ -147,6 +149,40 @@ fn a_transactions_lock_ends_when_all_see_its_commit(a: &Arena) -> Result<()> {
         all.into_iter().try_for_each(|one| one.join().expect("no panic"))
     })?;
     a.expect("SELECT n FROM av_count", "120")
+}
+
+/// While a transaction with many locks commits, all keys count as taken. A worker who has passed by many jobs has one.
+fn locks_that_it_has_only_tried_hold_up_nobody(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let source = a.cluster.dir.join("slow_commit.c");
+    std::fs::write(&source, include_str!("slow_commit.c"))?;
+    let library = compile_module(&source)?;
+    a.run(1, "CREATE TABLE av_taken(id int)")?;
+    let (busy, other) = (a.on(1)?, a.on(2)?);
+    busy.run("SELECT pg_advisory_lock(74, job) FROM generate_series(1, 20) AS job")?;
+    let mut round = 0;
+    until("a lock is granted during the commit", Duration::from_secs(20), || {
+        let worker = a.on(1)?;
+        round += 1;
+        worker.run(&format!("LOAD '{}'", library.display()))?;
+        let pid = worker.backend()?;
+        std::thread::scope(|scope| {
+            let commit = scope.spawn(|| {
+                worker.run(&format!(
+                    "INSERT INTO av_taken SELECT {round} FROM generate_series(1, 21) AS job
+                     WHERE pg_try_advisory_xact_lock(74, job)"
+                ))
+            });
+            let is_committed = format!("SELECT count(*) FROM av_taken WHERE id = {round}");
+            while a.ask(1, &is_committed)? == "0" && !commit.is_finished() {}
+            let is_free = other.one("SELECT pg_try_advisory_xact_lock(75, 1)")? == "t";
+            let has_lock =
+                format!("SELECT count(*) FROM pg_locks WHERE pid = {pid} AND classid = 74");
+            Ok((is_free && a.ask(1, &has_lock)? == "1").then_some(()))
+        })
+    })
 }
 
 fn in_functions_views_and_prepared_statements(a: &Arena) -> Result<()> {

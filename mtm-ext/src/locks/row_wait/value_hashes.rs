@@ -52,17 +52,27 @@ pub(super) enum Container {
 /// Bytes that are all zero must not give the name that stands for a whole table.
 const SEED: u64 = 0xA076_1D64_78BD_642F;
 
+/// The hash of null. The server's is 0 for a float that is 0.
+const NULL: u64 = !SEED;
+
 /// Of more bytes only their number is hashed: they would have to be fetched.
 const LONG: usize = 32 * 1024;
 
 /// Types without a hash function whose values have the same bytes on all nodes. Others may be read anew from a text.
-const ARRIVE_UNCHANGED: [Oid; 6] = [
+const ARRIVE_UNCHANGED: [Oid; 13] = [
     pg_sys::JSONOID,
     pg_sys::XMLOID,
     pg_sys::MONEYOID,
     pg_sys::BITOID,
     pg_sys::VARBITOID,
+    pg_sys::TSVECTOROID,
     pg_sys::POINTOID,
+    pg_sys::LSEGOID,
+    pg_sys::LINEOID,
+    pg_sys::BOXOID,
+    pg_sys::PATHOID,
+    pg_sys::POLYGONOID,
+    pg_sys::CIRCLEOID,
 ];
 
 impl Hashed {
@@ -158,7 +168,7 @@ impl Hashed {
 /// The value is one of this column.
 pub(super) unsafe fn add_value(before: u64, how: Hashed, value: Option<Datum>) -> u64 {
     // SAFETY: the caller's promise; the function is that of an entry of the type cache.
-    let hash = value.map_or(0, |value| unsafe {
+    let hash = value.map_or(NULL, |value| unsafe {
         match how {
             Hashed::Function(function, collation, lost) => {
                 let seed = match lost {
@@ -168,7 +178,8 @@ pub(super) unsafe fn add_value(before: u64, how: Hashed, value: Option<Datum>) -
                         .is_some_and(|number| matches!(number.sign(), Sign::Negative))
                         .into(),
                 };
-                pg_sys::FunctionCall2Coll(function, collation, value, seed.into()).value() as u64
+                SEED ^ pg_sys::FunctionCall2Coll(function, collation, value, seed.into()).value()
+                    as u64
             }
             // What lies beyond its length is not a part of it.
             Hashed::Bytes { length, by_value: true } => {

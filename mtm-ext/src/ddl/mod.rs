@@ -96,6 +96,7 @@ mod resets;
 mod retry_without_functions;
 mod revoked_rights;
 mod role_rights;
+mod script_rows;
 mod sequence_holders;
 mod session;
 mod sets;

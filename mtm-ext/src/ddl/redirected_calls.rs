@@ -7,6 +7,7 @@
 //! is evaluated without the planner, `setval()` is refused and the others warn (`object_access`). Calls
 //! in the arguments of CALL are exchanged: no other such expression passes a hook between its analysis and its evaluation.
 
+use super::script_rows;
 use crate::locks::advisory;
 use crate::pg::callbacks::callbacks;
 use crate::pg::compat::{expression_tree_walker, query_tree_walker};
@@ -132,11 +133,16 @@ unsafe extern "C-unwind" fn planner(
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the server's arguments; planning may scribble on its query.
     unsafe {
+        let draws = script_rows::is_in_script().then(|| script_rows::draws(query));
         let all = redirects();
         if all || notify::concerns() {
             redirect(query.cast(), (&raw const all).cast_mut().cast());
         }
-        next_hook::plan(PREVIOUS, query, text, allowed(options), params)
+        let plan = next_hook::plan(PREVIOUS, query, text, allowed(options), params);
+        if let Some(draws) = draws {
+            script_rows::planned(plan, draws);
+        }
+        plan
     }
 }
 

@@ -23,6 +23,8 @@ checks!("objects":
     failed_concurrent_index,
     extensions_of_contrib,
     extension_scripts_make_rows,
+    no_writer_comes_between_them,
+    who_draws_values_in_them_is_warned,
     extension_is_kept,
     statements_outside_transactions,
     errors_caught_by_a_script,
@@ -412,6 +414,55 @@ fn extension_scripts_make_rows(a: &Arena) -> Result<()> {
     a.expect("SELECT count(*), min(id) > 200 FROM probe_rows WHERE v = 0 AND id > 6", "3,t")?;
     a.run(1, "DROP EXTENSION probe")?;
     Ok(())
+}
+
+/// The other nodes run a script later than its own, and must find the same rows.
+fn no_writer_comes_between_them(a: &Arena) -> Result<()> {
+    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+        return Ok(());
+    }
+    a.extension_file("scaled.control", "default_version = '1'\n")?;
+    a.extension_file("scaled--1.sql", "CREATE TABLE scaled(id int PRIMARY KEY, s int)")?;
+    a.extension_file("scaled--1--2.sql", "UPDATE scaled SET s = s * 1000")?;
+    a.extension_file("scaled--2--3.sql", "CREATE TABLE scaled_copy AS TABLE scaled")?;
+    a.run(1, "CREATE EXTENSION scaled; INSERT INTO scaled VALUES (0, 1)")?;
+    for (version, node) in [(2, 2), (3, 1)] {
+        let (updates, writes) = (a.on(1)?, a.on(node)?);
+        updates.run(&format!("BEGIN; ALTER EXTENSION scaled UPDATE TO '{version}'"))?;
+        writes.run("SET lock_timeout = 200")?;
+        let refused = writes.refused(&format!("INSERT INTO scaled VALUES ({version}, 5)"))?;
+        ensure!(refused.state == "55P03", "{refused}");
+        updates.run("COMMIT")?;
+    }
+    a.expect("SELECT id, s FROM scaled UNION ALL TABLE scaled_copy", "0,1000;0,1000")?;
+    a.run(1, "DROP EXTENSION scaled").map(drop)
+}
+
+/// Only a sequence that the same statement has made gives all nodes the same values.
+fn who_draws_values_in_them_is_warned(a: &Arena) -> Result<()> {
+    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+        return Ok(());
+    }
+    let table = "CREATE TABLE drawn(id serial PRIMARY KEY, v float8)";
+    let draws = "INSERT INTO drawn(v) VALUES (0); INSERT INTO drawn(v) VALUES (0)";
+    a.extension_file("drawn.control", "default_version = '1'\n")?;
+    a.extension_file("drawn--1.sql", &format!("{table}; {draws}"))?;
+    a.extension_file("drawn--1--2.sql", "INSERT INTO drawn VALUES (-1, 0); SELECT random()")?;
+    a.extension_file("drawn--2--3.sql", draws)?;
+    a.extension_file("drawn--4.sql", &format!("{table}; INSERT INTO drawn(v) VALUES (random())"))?;
+    for (sql, wanted) in [
+        ("CREATE EXTENSION drawn", 0),
+        ("ALTER EXTENSION drawn UPDATE TO '2'", 0),
+        ("ALTER EXTENSION drawn UPDATE TO '3'", 1),
+        ("DROP EXTENSION drawn; CREATE EXTENSION drawn VERSION '4'", 1),
+    ] {
+        let session = a.on(2)?;
+        session.run(sql)?;
+        let said = session.notices();
+        let warnings = said.iter().filter(|one| one.contains("\"drawn\" may differ")).count();
+        ensure!(warnings == wanted, "{sql}: {said:?}");
+    }
+    a.run(1, "DROP EXTENSION drawn").map(drop)
 }
 
 /// It cannot be dropped under a running cluster by mistake.

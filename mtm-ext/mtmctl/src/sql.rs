@@ -62,6 +62,12 @@ const UNSEEN: &str = "SELECT count(set_config(name, 'off', false)) AS unseen \
      FROM unnest(ARRAY['track_activities', 'pg_stat_statements.track_utility']) AS t(name) \
      WHERE current_setting('is_superuser')::bool AND current_setting(name, true) IS NOT NULL \\gset\n";
 
+/// The same for the server's log, which has each statement that fails.
+const UNLOGGED: &str = "SELECT count(set_config(name, value, false)) AS unlogged \
+     FROM (VALUES ('log_min_error_statement', 'panic'), ('log_statement', 'none'), ('log_min_duration_statement', '-1'), \
+       ('log_min_duration_sample', '-1'), ('log_transaction_sample_rate', '0')) AS t(name, value) \
+     WHERE current_setting('is_superuser')::bool \\gset\n";
+
 impl Node {
     /// `programs` is where psql is.
     pub(crate) fn new(programs: &Path, conninfo: &str) -> Self {
@@ -132,10 +138,13 @@ impl Node {
     ///
     /// The session is an administrator's, which nodes serve that are not online, too, unless this is
     /// [`Self::for_application`]. psql writes values into the text, and they may be passwords: `pg_stat_activity` does
-    /// not show a statement that has some.
+    /// not show a statement that has values, nor does the log if one is a connection string with a password.
     pub(crate) fn ask(&self, sql: &str, values: &[(&str, &str)]) -> Result<Vec<Vec<String>>> {
         let mut psql = self.run()?;
         let mut input = if values.is_empty() { String::new() } else { UNSEEN.to_owned() };
+        if values.iter().any(|(_, value)| without_password(value).1.is_some()) {
+            input.push_str(UNLOGGED);
+        }
         for (name, value) in values {
             let value = value.replace('\\', "\\\\").replace('\'', "\\'").replace('\n', "\\n");
             input.push_str(&format!("\\set {name} '{value}'\n"));
@@ -153,7 +162,7 @@ impl Node {
 
     /// [`Self::ask`] for statements that have passwords in them.
     pub(crate) fn ask_unseen(&self, sql: &str) -> Result<Vec<Vec<String>>> {
-        self.ask(&format!("{UNSEEN}{sql}"), &[])
+        self.ask(&format!("{UNSEEN}{UNLOGGED}{sql}"), &[])
     }
 
     /// What leads a session into the database, where it is a new one.

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-checks!("mtmctl": joins_and_replaces, says_what_is_wrong, finds_the_database);
+checks!("mtmctl": joins_and_replaces, says_what_is_wrong, logs_no_password, finds_the_database);
 
 /// `mtmctl join` for `new`, from a node of the cluster.
 pub(super) fn join(tool: &Path, from: &Server, new: &Server) -> Result<Command> {
@@ -167,6 +167,20 @@ fn says_what_is_wrong(a: &Arena) -> Result<()> {
     ensure!(said.contains("--from") && said.contains("refused"), "{said}");
     a.expect("SELECT count(*) FROM mtm.joining_nodes()", "0")?;
     a.can_write()
+}
+
+/// A server logs each statement that fails.
+fn logs_no_password(a: &Arena) -> Result<()> {
+    let tool = stage_mtmctl(a.profile, &a.cluster.dir.join("tree"))?;
+    let (one, new) = (a.cluster.node(1)?, Server::new(4, &a.cluster.dir.join("unlogged"), 1));
+    new.make_home()?;
+    let mut command = join(&tool, one, &new)?;
+    command.args(["--conninfo", "host=127.0.0.1 port=1 password=ctl_secret"]);
+    let said = refused(command)?;
+    ensure!(said.contains("does not name the database"), "{said}");
+    let logged = super::failing::said_since(one, 0, "ctl_secret")?;
+    ensure!(logged == 0, "the password is in the log of node 1");
+    Ok(())
 }
 
 /// Whoever runs it on a node, as the manual says, names neither the node nor its database.

@@ -65,9 +65,15 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     // What is in the data directory is an earlier run's copy, and has never served a client.
     let is_ours =
         notes.as_ref().is_some_and(|notes| notes.node.is_some()) && server::is_copy(&data);
+    let compared = |own: &str| match options.no_compare {
+        true => Ok(()),
+        false => compare(&Node::new(&programs, own).with_extension()),
+    };
     let notes = match notes.filter(|notes| notes.own == own) {
         Some(notes) if is_expected(&from, &notes)? => notes,
-        _ if !is_ours && is_member(&from, &programs, &own, lost.as_deref())? => return Ok(()),
+        _ if !is_ours && is_member(&from, &programs, &own, lost.as_deref())? => {
+            return compared(&own);
+        }
         _ => {
             ensure!(
                 is_ours || options.overwrite || server.is_empty()?,
@@ -78,17 +84,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             server.refuse_shared_tablespaces()?;
             refuse_missing_settings(&from, &server)?;
             refuse_tablespaces(&from, &server)?;
-            begin(&from, &server, &data, own, lost.as_deref(), is_ours)?
+            begin(&from, &server, &data, own, options, is_ours)?
         }
     };
     finish(&from, &programs, &server, &notes)
         .context("the node has not joined yet; repair this and run the same command again")?;
     Notes::remove(&data)?;
-    if options.no_compare {
-        Ok(())
-    } else {
-        compare(&Node::new(&programs, &notes.own).with_extension())
-    }
+    compared(&notes.own)
 }
 
 /// Looks whether the new node has what the others have.
@@ -220,19 +222,19 @@ fn refuse_tablespaces(from: &Member, server: &Server) -> Result<()> {
 }
 
 /// Everything up to a complete copy. What is in the data directory stays until the cluster has room, unless it
-/// `is_ours`.
+/// `is_ours`. An address that the user has not given stays in the notes for the next try.
 fn begin(
     from: &Member,
     server: &Server,
     data: &Path,
     own: String,
-    lost: Option<&str>,
+    options: &Options,
     is_ours: bool,
 ) -> Result<Notes> {
     let mut notes = Notes { own, ..Notes::default() };
     // A lost node's address is known to nobody once it is out.
     notes.write(data)?;
-    if let Some(lost) = lost {
+    if let Some(lost) = options.replace.map(|id| id.to_string()).as_deref() {
         let is_member = "SELECT count(*) FROM mtm.nodes() WHERE id = :'id'::int";
         if from.node.one(is_member, &[("id", lost)])? != "0" {
             check_replacement(from, lost, &notes.own)?;
@@ -266,8 +268,11 @@ fn begin(
         Ok(end)
     };
     if let Err(error) = { copy }() {
-        let left =
-            drop_node(from, &node).and_then(|()| server.clear()).and_then(|()| Notes::remove(data));
+        let forget = || match options.conninfo.is_some() {
+            true => Notes::remove(data),
+            false => Notes { own: notes.own, ..Notes::default() }.write(data),
+        };
+        let left = drop_node(from, &node).and_then(|()| server.clear()).and_then(|()| forget());
         return match left {
             Ok(()) => Err(error.context("could not copy a node; nothing of it is left")),
             Err(left) => bail!("could not copy a node: {error:#}; could not clean up: {left:#}"),

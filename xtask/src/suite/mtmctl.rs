@@ -11,7 +11,7 @@ use crate::host::as_server;
 use crate::server::{DATABASE, Server, free_ports};
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -19,11 +19,27 @@ checks!("mtmctl": joins_and_replaces, says_what_is_wrong, logs_no_password, find
 
 /// `mtmctl join` for `new`, from a node of the cluster.
 pub(super) fn join(tool: &Path, from: &Server, new: &Server) -> Result<Command> {
+    join_with(tool, from, new, &crate::host::bindir())
+}
+
+fn join_with(tool: &Path, from: &Server, new: &Server, programs: &Path) -> Result<Command> {
     let mut command = as_server(tool)?;
     command.arg("join").args(["--from", &from.conninfo()]).arg("--data-dir").arg(&new.data);
-    command.arg("--programs").arg(crate::host::bindir());
+    command.arg("--programs").arg(programs);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     Ok(command)
+}
+
+/// PostgreSQL's programs in a directory below this one, with a `pg_basebackup` that fails.
+fn without_base_backups(dir: &Path) -> Result<PathBuf> {
+    let programs = dir.join("programs");
+    std::fs::create_dir(&programs)?;
+    for program in std::fs::read_dir(crate::host::bindir())? {
+        let (name, path) = program.map(|one| (one.file_name(), one.path()))?;
+        let target = if name == "pg_basebackup" { "/bin/false".into() } else { path };
+        std::os::unix::fs::symlink(target, programs.join(name))?;
+    }
+    Ok(programs)
 }
 
 /// What `mtmctl` says, and its exit status.
@@ -89,7 +105,7 @@ fn joins_and_replaces(a: &Arena) -> Result<()> {
         let mut again = joined()?;
         again.arg("--overwrite");
         let said = done(again)?;
-        ensure!(said.contains("is online already"), "{said}");
+        ensure!(said.contains("is online already") && said.contains("comparing"), "{said}");
         let name = new.connect()?.one("SHOW cluster_name")?;
         ensure!(name == "outside", "the server has other settings: {name:?}");
         load.goes_on(&[1, 3], 50, GO_ON_WITHIN)?;
@@ -98,9 +114,15 @@ fn joins_and_replaces(a: &Arena) -> Result<()> {
 
         two.kill()?;
         std::fs::remove_dir_all(&two.data)?;
-        let mut replaces = join(&tool, &one, &two)?;
-        replaces.args(["--replace", "2"]);
-        done(replaces)?;
+        let replaces = |programs: &Path| -> Result<Command> {
+            let mut command = join_with(&tool, &one, &two, programs)?;
+            command.args(["--replace", "2"]);
+            Ok(command)
+        };
+        // Once it is out, only the command's notes have its address.
+        let said = refused(replaces(&without_base_backups(&own.cluster.dir)?)?)?;
+        ensure!(said.contains("could not copy a node"), "{said}");
+        done(replaces(&crate::host::bindir())?)?;
         let mut all = own.cluster.clone();
         all.nodes.push(Server { id: id.parse()?, ..new.clone() });
         let known = own.ask(1, "SELECT max(id) FROM mtm.nodes()")?;

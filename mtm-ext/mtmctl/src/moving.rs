@@ -201,8 +201,8 @@ fn say(sides: &Sides, end: End, wish: Wish) -> Result<()> {
             Ok(())
         }
         End::Lost => bail!(
-            "the old side does not keep its changes for the new one any more: its replication slot {} is gone. Give \
-             up with --cancel, and begin anew with an empty database",
+            "the old side does not keep its changes for the new one any more: its replication slot {} is gone, or \
+             was beyond max_slot_wal_keep_size. Give up with --cancel, and begin anew with an empty database",
             sides.slot
         ),
         End::Swapped => bail!("--from follows --to: are the two sides swapped?"),
@@ -210,6 +210,12 @@ fn say(sides: &Sides, end: End, wish: Wish) -> Result<()> {
             println!(
                 "nothing of the move is left on the old side; what was copied stays on the new one"
             );
+            for slot in rows::slots_of_copies(&sides.old)? {
+                eprintln!(
+                    "mtmctl: warning: the old side still keeps its log for the copy of a table. Unless another subscriber \
+                     is copying there, run SELECT pg_drop_replication_slot('{slot}')"
+                );
+            }
             Ok(())
         }
     }

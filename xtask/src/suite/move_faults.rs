@@ -17,6 +17,9 @@ checks!("move":
     interrupted_on_the_way_out,
     a_writer_that_slips_through_is_not_lost,
     a_copy_that_cannot_go_on_says_so,
+    so_does_a_move_whose_log_is_gone,
+    who_gives_up_without_the_new_side_hears_of_its_slots,
+    views_of_a_failed_switch_are_filled_again,
 );
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -190,6 +193,58 @@ fn a_copy_that_cannot_go_on_says_so(a: &Arena) -> Result<()> {
     fragile.mover.is_refused(&[], "PostgreSQL cannot go on from there")?;
     fragile.mover.succeeds(&["--cancel"], "nothing of the move is left")?;
     nothing_left(&old)?;
+    old.destroy()?;
+    new.destroy()
+}
+
+/// The slot is still there, and of no use.
+fn so_does_a_move_whose_log_is_gone(a: &Arena) -> Result<()> {
+    let (old, new) = (shop(a, "gone-old", Kind::Plain)?, empty(a, "gone-new", Kind::Plain)?);
+    let (mover, session) = (Mover::new(a, &old, &new)?, old.session(1)?);
+    mover.succeeds(&[], "follows")?;
+    new.node(1)?.stop()?;
+    session.run("ALTER SYSTEM SET max_slot_wal_keep_size = '1MB'")?;
+    session.run("SELECT pg_reload_conf()")?;
+    until("the log is given up", PATIENCE, || {
+        session.run("SELECT pg_switch_wal()")?;
+        session.run("CHECKPOINT")?;
+        Ok((session.one("SELECT wal_status FROM pg_replication_slots")? == "lost").then_some(()))
+    })?;
+    new.node(1)?.start()?;
+    for wish in [&[][..], &["--check"], &["--switch"]] {
+        mover.is_refused(wish, "max_slot_wal_keep_size")?;
+    }
+    mover.succeeds(&["--cancel"], "nothing of the move is left")?;
+    nothing_left(&old)?;
+    old.destroy()?;
+    new.destroy()
+}
+
+/// Only the new side knows which slots it has made for its copies. They would fill the old one's disk.
+fn who_gives_up_without_the_new_side_hears_of_its_slots(a: &Arena) -> Result<()> {
+    let (old, new) = (shop(a, "left-old", Kind::Plain)?, empty(a, "left-new", Kind::Plain)?);
+    let (fragile, session) = (Fragile::new(a, &old, &new)?, old.session(1)?);
+    fragile.suffer(&[(Cut, &["COPY shop."])], &[], || new.node(1)?.kill())?;
+    let slot =
+        session.one("SELECT slot_name FROM pg_replication_slots WHERE slot_name ~ '_sync_'")?;
+    fragile.mover.succeeds(&["--cancel"], &format!("pg_drop_replication_slot('{slot}')"))?;
+    old.destroy()?;
+    new.destroy()
+}
+
+/// The next try may come days later.
+fn views_of_a_failed_switch_are_filled_again(a: &Arena) -> Result<()> {
+    let (old, new) = (shop(a, "views-old", Kind::Plain)?, empty(a, "views-new", Kind::Plain)?);
+    let fragile = Fragile::new(a, &old, &new)?;
+    fragile.suffer(&[(Killed, &["mtm_digest"])], &["--switch"], || Ok(()))?;
+    let names = "SELECT count(*) FROM shop.names";
+    let before = new.session(1)?.one(names)?;
+    old.session(1)?.run(
+        "INSERT INTO shop.client(name) VALUES ('later'); REFRESH MATERIALIZED VIEW shop.names",
+    )?;
+    fragile.mover.succeeds(&["--switch"], "the database has moved")?;
+    let (wanted, found) = (old.session(1)?.one(names)?, new.session(1)?.one(names)?);
+    ensure!(found == wanted && found != before, "the view has {found} rows, not {wanted}");
     old.destroy()?;
     new.destroy()
 }

@@ -39,6 +39,7 @@ const RESTORE: &str = "DO $do$ DECLARE t record; BEGIN \
      END LOOP; END $do$; \
      DROP PUBLICATION IF EXISTS mtm_move; DROP TABLE mtm_move.identity;";
 
+const USABLE_SLOTS: &str = "SELECT slot_name FROM pg_catalog.pg_replication_slots WHERE wal_status IS DISTINCT FROM 'lost'";
 const SUBSCRIPTION: &str = "(SELECT s.oid FROM pg_catalog.pg_subscription AS s JOIN pg_catalog.pg_database AS d \
      ON d.oid = s.subdbid WHERE s.subname = 'mtm_move' AND d.datname = pg_catalog.current_database())";
 
@@ -204,7 +205,14 @@ pub(super) fn let_go(sides: &Sides) -> Result<()> {
     }
 }
 
-/// Waits until all tables are copied. The servers go on without this.
+/// Slots for copies of tables. Their subscription drops them, unless its server is lost; nothing says whose they are.
+pub(super) fn slots_of_copies(side: &Node) -> Result<Vec<String>> {
+    let slots = "SELECT slot_name FROM pg_catalog.pg_replication_slots \
+         WHERE database = pg_catalog.current_database() AND slot_name ~ '^pg_[0-9]+_sync_' ORDER BY 1";
+    Ok(side.ask(slots, &[])?.concat())
+}
+
+/// Waits until all tables are copied, or the move's slot is lost. The servers go on without this.
 pub(super) fn await_copy(sides: &Sides) -> Result<()> {
     let size = format!(
         "SELECT coalesce(sum(pg_catalog.pg_table_size(c.oid)), 0)::bigint / 1024 FROM {TABLES}"
@@ -224,13 +232,17 @@ pub(super) fn await_copy(sides: &Sides) -> Result<()> {
     let before = failed();
     let (mut stuck, mut looks) = (None, 0);
     while number(&sides.new, &left)? > 0 {
-        let table = without_slot(sides)?;
+        let slots = sides.old.ask(USABLE_SLOTS, &[])?.concat();
+        if !slots.contains(&sides.slot) {
+            return Ok(());
+        }
+        let table = without_slot(sides, &slots)?;
         looks = if table.is_some() && table == stuck { looks + 1 } else { 0 };
         stuck = table;
         ensure!(
             looks < WITHOUT_SLOT,
-            "the connection was lost just when the copy of {} ended, and PostgreSQL cannot go on from there. Give up \
-             with --cancel, and begin anew with an empty database",
+            "the connection was lost just when the copy of {} ended, or that has outlasted max_slot_wal_keep_size, and \
+             PostgreSQL cannot go on from there. Give up with --cancel, and begin anew with an empty database",
             stuck.unwrap_or_default()
         );
         let done = number(&sides.new, &size)?.min(all);
@@ -248,18 +260,12 @@ pub(super) fn await_copy(sides: &Sides) -> Result<()> {
 
 /// A table that still needs the slot of its copy, which is gone. The server tries that for ever, and does not count
 /// it as a failure.
-fn without_slot(sides: &Sides) -> Result<Option<String>> {
+fn without_slot(sides: &Sides, slots: &[String]) -> Result<Option<String>> {
     let needs = format!(
         "SELECT pg_catalog.format('pg_%s_sync_%s_', srsubid, srrelid), srrelid::pg_catalog.regclass \
          FROM pg_catalog.pg_subscription_rel WHERE srsubid = {SUBSCRIPTION} AND srsubstate = 'f' ORDER BY srrelid"
     );
-    let needs = sides.new.ask(&needs, &[])?;
-    if needs.is_empty() {
-        return Ok(None);
-    }
-    let slots =
-        sides.old.ask("SELECT slot_name FROM pg_catalog.pg_replication_slots", &[])?.concat();
-    Ok(needs.into_iter().find_map(|row| {
+    Ok(sides.new.ask(&needs, &[])?.into_iter().find_map(|row| {
         let [start, table] = <[String; 2]>::try_from(row).ok()?;
         (!slots.iter().any(|slot| slot.starts_with(&start))).then_some(table)
     }))

@@ -46,9 +46,10 @@ pub(super) const PRIVATE: &str = "DO $do$ DECLARE given text; BEGIN \
        EXECUTE given; \
      END LOOP; END $do$;";
 
-/// Of the old side: published, kept, closed, returns, follows.
+/// Of the old side: published, kept, invalidated, closed, returns, follows.
 const OLD: &str = "SELECT EXISTS (SELECT FROM pg_catalog.pg_publication WHERE pubname = 'mtm_move'), \
      EXISTS (SELECT FROM pg_catalog.pg_replication_slots WHERE slot_name = :'slot'), \
+     EXISTS (SELECT FROM pg_catalog.pg_replication_slots WHERE slot_name = :'slot' AND wal_status = 'lost'), \
      EXISTS (SELECT FROM pg_proc AS p JOIN pg_namespace AS n ON n.oid = p.pronamespace \
        WHERE n.nspname = 'mtm_move' AND p.proname = 'refuse'), \
      pg_catalog.count(s.subname) > 0, pg_catalog.count(s.subname) FILTER (WHERE s.subenabled) > 0 \
@@ -158,7 +159,7 @@ impl Sides {
             }
             new => new?,
         };
-        for (side, row, facts) in [("old", old.concat(), 5), ("new", new.concat(), 3)] {
+        for (side, row, facts) in [("old", old.concat(), 6), ("new", new.concat(), 3)] {
             let foreign = row.get(facts..).unwrap_or_default().concat();
             ensure!(
                 foreign.is_empty(),
@@ -166,9 +167,19 @@ impl Sides {
                  rename what it has made"
             );
         }
-        let [published, kept, closed, returns, follows] = answers(&old);
+        let [published, kept, invalidated, closed, returns, follows] = answers(&old);
         let [loaded, subscribed, copied] = answers(&new);
-        Ok(Facts { loaded, published, kept, subscribed, copied, closed, returns, follows })
+        Ok(Facts {
+            loaded,
+            published,
+            kept,
+            invalidated,
+            subscribed,
+            copied,
+            closed,
+            returns,
+            follows,
+        })
     }
 }
 

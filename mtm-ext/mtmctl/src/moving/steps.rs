@@ -22,6 +22,8 @@ pub(crate) struct Facts {
     pub(crate) published: bool,
     /// The old side keeps its log for the new one.
     pub(crate) kept: bool,
+    /// It has given a part of that up, for `max_slot_wal_keep_size`.
+    pub(crate) invalidated: bool,
     /// The new side has a subscription.
     pub(crate) subscribed: bool,
     /// All tables were copied.
@@ -85,7 +87,8 @@ pub(crate) const fn next(facts: Facts, wish: Wish) -> Result<Step, End> {
         return take_away(facts);
     }
     Ok(match facts {
-        Facts { subscribed: true, kept: false, .. } => return Err(End::Lost),
+        Facts { subscribed: true, kept: false, .. }
+        | Facts { subscribed: true, invalidated: true, .. } => return Err(End::Lost),
         Facts { loaded: false, .. } => Step::Load,
         Facts { published: false, .. } => Step::Publish,
         // An earlier run was interrupted between the two.
@@ -119,12 +122,13 @@ mod tests {
 
     /// Everything that can be there, whatever was interrupted.
     fn all() -> impl Iterator<Item = Facts> {
-        (0..256).map(|bits| {
+        (0..512).map(|bits| {
             let has = |bit: u32| bits >> bit & 1 == 1;
             Facts {
                 loaded: has(0),
                 published: has(1),
                 kept: has(2),
+                invalidated: has(2) && has(8),
                 subscribed: has(3),
                 copied: has(3) && has(4),
                 closed: has(5),
@@ -138,7 +142,7 @@ mod tests {
         match step {
             Step::Load => Facts { loaded: true, ..facts },
             Step::Publish => Facts { published: true, ..facts },
-            Step::LetGo => Facts { kept: false, ..facts },
+            Step::LetGo => Facts { kept: false, invalidated: false, ..facts },
             Step::Subscribe => Facts { kept: true, subscribed: true, ..facts },
             Step::AwaitRows => Facts { copied: true, ..facts },
             Step::Close => Facts { closed: true, ..facts },
@@ -173,7 +177,7 @@ mod tests {
                     _ if facts.closed => End::Moved,
                     _ if facts.follows => End::Swapped,
                     Wish::Cancel => End::Nothing,
-                    _ if facts.subscribed && !facts.kept => End::Lost,
+                    _ if facts.subscribed && (!facts.kept || facts.invalidated) => End::Lost,
                     Wish::Follow => End::Follows,
                     Wish::Switch => End::Moved,
                 };

@@ -58,10 +58,11 @@ pub(super) fn fill(sides: &Sides) -> Result<()> {
         };
         let (is_ordinary, stays_empty) = (ordinary == "t", empty.contains(name));
         let view = View { name, bare_name, is_ordinary, owner, stays_empty };
-        if stays_empty && has_data == "t" {
+        // An earlier try of the switch has filled it, perhaps days ago.
+        if has_data == "t" {
             refresh(sides, view, NO_DATA)?;
         }
-        unfilled.extend((stays_empty || has_data == "f").then_some(view));
+        unfilled.push(view);
     }
     while let Some(at) = unfilled.iter().position(|view| !view.stays_empty) {
         let (view, mut lent, mut failed) = (unfilled.remove(at), Vec::new(), Vec::new());

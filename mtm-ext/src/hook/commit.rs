@@ -284,7 +284,7 @@ fn wrote_something_replicated() -> bool {
     if xact::is_marked_replicable() {
         return true;
     }
-    let changed = xact::row_locked_relations();
+    let changed = xact::row_locked_tables();
     TABLES.set(Reach::tables(changed.iter().copied()));
     changed
         .into_iter()

@@ -350,7 +350,7 @@ impl Applier {
 
     /// Which rows the transaction has changed or locked, unless it has changed the schema.
     pub fn reach(&self) -> mtm_node::reach::Reach {
-        self.changed.reach(&xact::row_locked_relations(), &xact::row_shared_relations())
+        self.changed.reach(&xact::row_locked_tables(), &xact::row_shared_relations())
     }
 
     /// What the transaction does to a user's two-phase transaction, if it came with the rows.

@@ -86,7 +86,7 @@ pub fn transaction_ended() {
 
 /// The tables that the running transaction has locked, if a crash may leave it prepared.
 pub fn tables() -> Option<Vec<u32>> {
-    let locked = || xact::row_locked_relations().into_iter().map(|oid| oid.to_u32()).collect();
+    let locked = || xact::row_locked_tables().into_iter().map(|oid| oid.to_u32()).collect();
     (guc::EARLY_DECISIONS.get() && is_possible()).then(locked)
 }
 

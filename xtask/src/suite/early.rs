@@ -167,6 +167,9 @@ fn late_where_a_crash_would_do_harm(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE e_told(id serial PRIMARY KEY)")?;
     ensure!(is_kept(a, "multimaster", 0)?, "it is not told early");
     ensure!(!is_kept(a, "test_decoding", 0)?, "it is told early beside a subscriber");
+    // The planner locks all of them.
+    a.run(1, &"CREATE INDEX ON e_told(id);".repeat(40))?;
+    ensure!(is_kept(a, "multimaster", 0)?, "indexes count as tables");
     let most: usize = a.ask(1, "SHOW max_prepared_transactions")?.parse()?;
     ensure!(!is_kept(a, "multimaster", most / 2)?, "it is told early though places are scarce");
     ensure!(is_kept(a, "multimaster", most / 2 - 10)?, "places were not given back");
@@ -187,7 +190,7 @@ fn is_kept(a: &Arena, plugin: &str, prepared: usize) -> Result<bool> {
             "BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION 'user-e-{i}'"
         ))?;
     }
-    let committed = a.run(1, "INSERT INTO e_told DEFAULT VALUES");
+    let committed = a.run(1, "UPDATE e_told SET id = id");
     for i in 0..prepared {
         session.run(&format!("ROLLBACK PREPARED 'user-e-{i}'"))?;
     }

@@ -33,6 +33,17 @@ pub fn row_locked_relations() -> Vec<pg_sys::Oid> {
     relations
 }
 
+/// The same without indexes, all of which the planner locks with their table. Inside a sound transaction.
+pub fn row_locked_tables() -> Vec<pg_sys::Oid> {
+    let mut tables = row_locked_relations();
+    // SAFETY: cache look-ups; 0 for what is gone.
+    let kind = |relation: &pg_sys::Oid| unsafe { pg_sys::get_rel_relkind(*relation) } as u8;
+    tables.retain(|one| {
+        ![pg_sys::RELKIND_INDEX, pg_sys::RELKIND_PARTITIONED_INDEX].contains(&kind(one))
+    });
+    tables
+}
+
 /// Takes a reader's lock on a relation, unless that means waiting.
 pub fn try_lock_for_reading(relation: pg_sys::Oid) -> bool {
     // SAFETY: inside a transaction, whose end releases the lock.

@@ -23,6 +23,11 @@ pub struct Reach {
 /// A value in a column, counted from 1. Equal values must give the same number; `None` may be any value.
 type Key = (i16, Option<u64>);
 
+/// Each row has its table's number in this column. That tells tables apart which share a place.
+const TABLE: i16 = 0;
+/// So many scans of a query are told apart so: each is compared with all promised transactions, under the node's lock.
+const MOST_SCANS: usize = 32;
+
 /// The words and bits in the filter of a key in a [`Reach::table`].
 fn places(table: u64, (column, value): Key) -> [(usize, u64); 2] {
     let column = u64::from(table.trailing_zeros()) << 16 | u64::from(column.cast_unsigned());
@@ -70,9 +75,10 @@ impl Reach {
 
     /// Adds a version of a row, by all its values that a [`Condition`] can name. No condition finds a null.
     pub fn add_row(&mut self, table: u32, keys: impl IntoIterator<Item = Key>) {
+        let keys = keys.into_iter().chain([(TABLE, Some(table.into()))]);
         let table = Self::table(table);
         self.by_key |= table;
-        for (word, bit) in keys.into_iter().flat_map(|key| places(table, key)) {
+        for (word, bit) in keys.flat_map(|key| places(table, key)) {
             self.keys[word] |= bit;
         }
     }
@@ -129,7 +135,10 @@ impl Reads {
     }
 
     /// Adds the rows of a table that fulfil all these conditions.
-    pub fn add_scan(&mut self, table: u32, conditions: Vec<Condition>) {
+    pub fn add_scan(&mut self, table: u32, mut conditions: Vec<Condition>) {
+        if conditions.is_empty() && self.lookups.len() < MOST_SCANS {
+            conditions.push(Condition { column: TABLE, values: [u64::from(table)].into() });
+        }
         match conditions.is_empty() {
             true => self.whole |= Reach::table(table),
             false => self.lookups.push((Reach::table(table), conditions)),
@@ -174,6 +183,20 @@ mod tests {
     fn only_different_keys_fill_it() {
         let of = |keys: u64| changed((0..100_000).map(|n| [n % keys]));
         assert!(of(10_000).has_all_keys() && !of(10).has_all_keys());
+    }
+
+    #[test]
+    fn tables_that_share_a_place_are_told_apart() {
+        let sharing = (8..64_000).filter(|table| Reach::table(*table) == Reach::table(7));
+        let met = sharing.filter(|table| lookup(*table, &[]).meet(&changed([[1]])));
+        assert!(met.count() < 3 && lookup(7, &[]).meet(&changed([[]])));
+    }
+
+    #[test]
+    fn no_scan_is_one_too_many() {
+        let mut reads = Reads::NO_ROWS;
+        (7..100).rev().for_each(|table| reads.add_scan(table, Vec::new()));
+        assert!(reads.meet(&changed([[1]])));
     }
 
     #[test]

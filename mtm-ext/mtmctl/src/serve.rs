@@ -13,6 +13,7 @@ use crate::sql::{Node, Session};
 use anyhow::{Context, Result};
 use http::Answer;
 use hyper::Method;
+use mtm_node::protocol::WATCHER_MARK;
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -95,8 +96,13 @@ fn again_and_again(
     }
 }
 
+/// So that a server which waits for its last client does not wait for this one.
+fn ask(session: &mut Session, sql: &str) -> Result<Vec<Vec<String>>> {
+    session.ask(&format!("{WATCHER_MARK}{sql}"))
+}
+
 fn look_around(node: &Node, session: &mut Session, seen: &Mutex<Seen>) -> Result<()> {
-    let health = session.ask(health(node))?;
+    let health = ask(session, health(node))?;
     let mut seen = lock(seen);
     seen.health_at = Some(Instant::now());
     seen.health = health.into_iter().map(Line::of).map(for_everybody).collect();
@@ -140,13 +146,16 @@ fn lock(seen: &Mutex<Seen>) -> std::sync::MutexGuard<'_, Seen> {
 }
 
 fn look(node: &Node, session: &mut Session, seen: &Mutex<Seen>) -> Result<()> {
-    let rows = session.ask(match node.is_old() {
-        true => "SELECT status = 'online', status, reason, my_node_id FROM mtm.status()",
-        false => "SELECT mtm.accepts_clients(), status, reason, my_node_id FROM mtm.status()",
-    })?;
+    let rows = ask(
+        session,
+        match node.is_old() {
+            true => "SELECT status = 'online', status, reason, my_node_id FROM mtm.status()",
+            false => "SELECT mtm.accepts_clients(), status, reason, my_node_id FROM mtm.status()",
+        },
+    )?;
     let row = rows.into_iter().next().unwrap_or_default();
     let field = |i: usize| row.get(i).map_or("", String::as_str);
-    let moved = field(0) == "t" && session.ask(MOVED)? == [["t"]];
+    let moved = field(0) == "t" && ask(session, MOVED)? == [["t"]];
     let accepts = field(0) == "t" && !moved;
     let state = match moved {
         true => "the database has moved to another place".to_owned(),
@@ -154,7 +163,7 @@ fn look(node: &Node, session: &mut Session, seen: &Mutex<Seen>) -> Result<()> {
     };
     let metrics = match node.is_old() {
         true => Vec::new(),
-        false => session.ask("SELECT name, labels, value FROM mtm.metrics()")?,
+        false => ask(session, "SELECT name, labels, value FROM mtm.metrics()")?,
     };
     let mut seen = lock(seen);
     (seen.at, seen.accepts, seen.state) = (Some(Instant::now()), accepts, state);

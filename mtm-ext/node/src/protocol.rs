@@ -13,6 +13,9 @@
 
 use core::fmt;
 
+/// Queries of `mtmctl serve` begin with it: its sessions keep no server from stopping.
+pub const WATCHER_MARK: &str = "/* mtmctl serve */ ";
+
 /// A number of the table above.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Protocol(u32);

@@ -3,6 +3,7 @@
 
 use crate::pg::spi::Spi;
 use crate::pg::{proc, shmem, sqlrun, xact};
+use crate::worker::smart_shutdown;
 use crate::{cluster, machine};
 use core::sync::atomic::Ordering;
 use pgrx::prelude::*;
@@ -31,9 +32,9 @@ pub fn admit(database: u32) -> bool {
     })
 }
 
-/// Whether the node is being emptied.
+/// Whether the node is being emptied, or waits for its last clients to stop.
 pub fn is_draining() -> bool {
-    shmem::header().draining.load(Ordering::Acquire) != OPEN
+    shmem::header().draining.load(Ordering::Acquire) != OPEN || smart_shutdown::is_stopping()
 }
 
 /// Whether a balancer should lead clients here.

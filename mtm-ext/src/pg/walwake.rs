@@ -181,6 +181,17 @@ pub fn slot_is_for() -> Option<mtm_core::NodeId> {
     node.and_then(mtm_core::NodeId::new)
 }
 
+/// The process that has a node's slot.
+pub fn reader_of(node: mtm_core::NodeId) -> Option<i32> {
+    let name = std::ffi::CString::new(format!("mtm_slot_{node}")).ok()?;
+    // SAFETY: the server takes its lock for the search; slots stay in their places, and an int is read at once.
+    let pid = unsafe {
+        let slot = pg_sys::SearchNamedReplicationSlot(name.as_ptr(), true);
+        (!slot.is_null()).then(|| (&raw const (*slot).active_pid).read_volatile())
+    };
+    pid.filter(|pid| *pid != 0)
+}
+
 /// A peer's stream is no synchronous standby, whatever `synchronous_standby_names` says: a peer confirms
 /// a commit once it is decided, and that would wait for the confirmation. Before the stream begins.
 pub fn is_no_standby() {

@@ -62,6 +62,7 @@ fn end_children() {
             }
         }
     });
+    super::lost_streams::end();
 }
 
 fn wanted() -> Vec<Kind> {

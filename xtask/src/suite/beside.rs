@@ -2,8 +2,10 @@
 //! whoever stops it.
 
 use super::arena::Arena;
+use super::balancing::{becomes, serve};
 use super::checks;
-use super::failover::all_online;
+use super::failover::{all_online, go_on_without};
+use crate::artefacts::stage_mtmctl;
 use crate::cluster::Kind;
 use crate::host::{client, major};
 use crate::server::{Life, Server};
@@ -19,6 +21,7 @@ checks!("beside":
     limits_hold_for_others_slots,
     a_reader_loses_its_slot_too,
     stops_when_the_last_client_has_gone,
+    stops_though_a_lost_node_reads_nothing,
     publishes_users_tables,
 );
 
@@ -202,6 +205,11 @@ fn stops_when_the_last_client_has_gone(a: &Arena) -> Result<()> {
     other.run("BEGIN; ALTER TABLE b_waits ADD v int")?;
     let health =
         a.ask(3, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'mtm-health'")?.parse()?;
+    // Nor are the sessions of a balancer's helper clients.
+    let (tool, port) =
+        (stage_mtmctl(a.profile, &a.cluster.dir.join("tree"))?, a.cluster.free_ports(1)?);
+    let _serves = serve(&tool, three, port)?;
+    becomes(port, "/online", 200)?;
     let postmaster = three.postmaster().context("node 3 does not run")?;
     kill(Pid::from_raw(postmaster), Signal::SIGTERM)?;
     until("new clients are refused", SOON, || Ok(three.connect().is_err().then_some(())))?;
@@ -210,6 +218,7 @@ fn stops_when_the_last_client_has_gone(a: &Arena) -> Result<()> {
         sleeps.extend(crate::process::sleep_number(health));
         Ok((sleeps.len() > 3).then_some(()))
     })?;
+    let is_led_away = becomes(port, "/online?draining=404", 404);
     client.run("INSERT INTO b_stops VALUES (2); COMMIT")?;
     ensure!(a.ask(1, "SELECT count(*) FROM b_stops")? == "2", "the last client was not served");
     drop(client);
@@ -221,6 +230,30 @@ fn stops_when_the_last_client_has_gone(a: &Arena) -> Result<()> {
     three.stop()?;
     three.start()?;
     all_online(a)?;
+    stopped.and(is_led_away)
+}
+
+/// A server that shuts down waits until its walsenders have sent everything, and heard that it has arrived.
+fn stops_though_a_lost_node_reads_nothing(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (one, three) = (a.cluster.node(1)?, a.cluster.node(3)?);
+    a.run(1, "CREATE TABLE b_unread(id int PRIMARY KEY, v text); ALTER TABLE b_unread ALTER v SET STORAGE EXTERNAL")?;
+    three.freeze();
+    let stopped = go_on_without(a, 3).and_then(|()| {
+        // More than the sockets take.
+        a.run(
+            1,
+            "INSERT INTO b_unread SELECT g, repeat('x', 1000000) FROM generate_series(1, 12) AS g",
+        )?;
+        one.stop()
+    });
+    three.thaw();
+    one.stop()?;
+    one.start()?;
+    all_online(a)?;
+    a.run(1, "DROP TABLE b_unread")?;
     stopped
 }
 

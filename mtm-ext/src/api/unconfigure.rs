@@ -46,6 +46,10 @@ const END_WORKERS: &str = "SELECT pg_catalog.count(pg_catalog.pg_terminate_backe
      FROM pg_catalog.pg_stat_activity \
      WHERE backend_type ~ '^mtm-' AND backend_type <> 'mtm-monitor'";
 
+/// The same with those who read the nodes' slots. A peer that has vanished closes no connection.
+const END_READERS: &str = "SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(active_pid)) \
+     FROM pg_catalog.pg_replication_slots WHERE slot_name ~ '^mtm_(slot|copy)_[0-9]+$' AND active";
+
 /// What this node has voted for and not heard the outcome of. Clients may have been told that it is committed, and none
 /// that it is rolled back: that needs this node's word, or a generation without it. So a node that goes on by itself
 /// commits it. Not a copy, which is of an earlier moment, nor one that was dropped: its cluster goes on.
@@ -141,9 +145,14 @@ fn forget_state() {
 /// Afterwards nobody takes locks for other nodes any more.
 fn end_workers() {
     proxies::all().iter().for_each(|one| proc::terminate_pid(one.pid));
-    await_that("the workers of this node end", "Run mtm.unconfigure_node() again.", || {
+    end_all("the workers of this node end", END_WORKERS);
+}
+
+/// Repeats a query that ends processes, until it finds none.
+fn end_all(what: &str, query: &str) {
+    await_that(what, "Run mtm.unconfigure_node() again.", || {
         run_plain("SELECT pg_catalog.pg_stat_clear_snapshot()");
-        Spi::get_one::<i64>(END_WORKERS).unwrap_or_else(|error| pgrx::error!("{error}")) == Some(0)
+        Spi::get_one::<i64>(query).unwrap_or_else(|error| pgrx::error!("{error}")) == Some(0)
     });
 }
 
@@ -189,6 +198,7 @@ fn unconfigure_node() {
     sequences::restore_all();
     rows::restore_identities();
     run_plain(FREE_LOG);
+    end_all("nobody reads the log of this node", END_READERS);
     let left = Spi::get_one::<i64>(GIVE_UP);
     let left = left.unwrap_or_else(|error| pgrx::error!("{error}"));
     if left.is_some_and(|left| left > 0) {

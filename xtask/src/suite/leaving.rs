@@ -13,7 +13,7 @@ use crate::wait::until;
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
-checks!("leaving": leaves_under_load, leaves_with_transactions_in_doubt, old_versions_are_updated);
+checks!("leaving": leaves_under_load, leaves_with_transactions_in_doubt, keeps_no_log_for_vanished_nodes, old_versions_are_updated);
 
 fn leaves_under_load(a: &Arena) -> Result<()> {
     let mut own = own_cluster(a, "left")?;
@@ -184,6 +184,18 @@ fn old_versions_are_updated(a: &Arena) -> Result<()> {
         super::compare::everything(&own)?;
     }
     own.cluster.destroy()
+}
+
+/// Their connections were never closed.
+fn keeps_no_log_for_vanished_nodes(a: &Arena) -> Result<()> {
+    let own = own_cluster(a, "vanished")?;
+    own.cluster.nodes[1..].iter().for_each(Server::freeze);
+    let slots = unconfigure(own.cluster.node(1)?)
+        .and_then(|()| own.ask(1, "SELECT count(*) FROM pg_replication_slots"));
+    own.cluster.destroy()?;
+    let slots = slots?;
+    ensure!(slots == "0", "the ordinary server has {slots} slots");
+    Ok(())
 }
 
 /// A new slot would wait for them without a word, in whatever database.

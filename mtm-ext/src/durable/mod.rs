@@ -26,7 +26,7 @@ mod start;
 mod stop;
 
 pub use copy::{begin_copy, inherited, is_taken_over, of_origin, take_over};
-pub use standby::{keep_log, keep_offer, offer};
+pub use standby::{keep_log, keep_offer, let_go_before, offer};
 pub use start::{ApplyAgain, Start};
 pub use stop::{compare as compare_stop, note as note_stop};
 

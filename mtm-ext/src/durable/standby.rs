@@ -3,7 +3,7 @@
 
 use super::file::{self, Error};
 use super::{checkpoint, done, slot};
-use mtm_core::NodeId;
+use mtm_core::{Lsn, NodeId};
 use mtm_node::Checkpoint;
 use mtm_node::standby::Offer;
 
@@ -26,6 +26,14 @@ pub fn keep_offer(offer: &[u8], transactions: &[u8], of: NodeId, cluster: u64) -
     done(file::write(FILE, offer));
     slot::advance(saved.start);
     true
+}
+
+/// Gives up the offer and the log, if neither has got beyond `oldest`: without a new offer the log would be kept for ever.
+pub fn let_go_before(oldest: Lsn, replayed: Lsn) {
+    if offer().is_none_or(|offer| offer.end < oldest) && slot::keeps(oldest) {
+        done(file::remove(FILE));
+        slot::advance(replayed);
+    }
 }
 
 /// The offer that is kept.

@@ -55,3 +55,15 @@ pub fn flush(lsn: Lsn) {
     // SAFETY: XLogFlush may be called by any process that may write WAL.
     unsafe { pg_sys::XLogFlush(lsn.0) }
 }
+
+/// How far a standby has replayed it.
+pub fn replayed() -> Lsn {
+    // SAFETY: reads shared memory.
+    Lsn(unsafe { pg_sys::GetXLogReplayRecPtr(core::ptr::null_mut()) })
+}
+
+/// `max_wal_size`, in bytes.
+pub fn max_size() -> u64 {
+    // SAFETY: a setting.
+    u64::from(unsafe { pg_sys::max_wal_size_mb }.unsigned_abs()) << 20
+}

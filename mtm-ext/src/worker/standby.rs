@@ -8,10 +8,10 @@ use crate::config::{self, Config};
 use crate::pg::bgworker;
 use crate::pg::conn::{Conn, ConnError};
 use crate::pg::spi::Spi;
-use crate::pg::{proc, sqlrun};
+use crate::pg::{proc, sqlrun, wal};
 use crate::{addresses, cluster, durable, hex, identity};
-use mtm_core::Lsn;
-use mtm_node::standby::Offer;
+use mtm_core::{Instant, Lsn};
+use mtm_node::standby::{Offer, SLOW_US};
 
 /// Between two questions.
 const ASK_US: u64 = 1_000_000;
@@ -23,10 +23,12 @@ const COMES_US: u64 = 5_000_000;
 const RETRY_US: u64 = 5_000_000;
 const CONNECT_S: u32 = 5;
 
-/// What was said last, so that nothing is said twice.
 struct Following {
     conn: Option<Link>,
+    /// What was said last, so that nothing is said twice.
     said: String,
+    /// From when on the node keeps nothing for this standby, as far as that is known.
+    unready_from: Instant,
 }
 
 /// A session on the node.
@@ -44,7 +46,8 @@ pub fn run() {
     bgworker::connect_to_database(origin.database);
     durable::keep_log();
     let me = identity::own_name().cast_signed().to_string();
-    let mut following = Following { conn: None, said: String::new() };
+    let mut following =
+        Following { conn: None, said: String::new(), unready_from: proc::now().plus_us(SLOW_US) };
     while proc::is_in_recovery() {
         bgworker::handle_signals();
         let wait_us = match following.turn(&me) {
@@ -56,6 +59,11 @@ pub fn run() {
                 RETRY_US
             }
         };
+        if proc::now() >= following.unready_from && proc::is_in_recovery() {
+            // No log comes from a node that is lost, so its last offer stays.
+            let replayed = wal::replayed();
+            durable::let_go_before(Lsn(replayed.0.saturating_sub(wal::max_size())), replayed);
+        }
         proc::wait(None, Some(wait_us));
     }
 }
@@ -81,6 +89,7 @@ impl Following {
         let rows = link.conn.query(ASK, &[me, &has]).map_err(|error| error.to_string())?;
         let Some(row) = rows.into_iter().next() else {
             self.say(&format!("node {} keeps another standby ready", origin.me));
+            self.unready_from = proc::now();
             return Ok(true);
         };
         let mut row = row.into_iter().flatten();
@@ -97,6 +106,7 @@ impl Following {
         if !durable::keep_offer(&offer, &transactions, origin.me, origin.cluster_id) {
             return Ok(true);
         }
+        self.unready_from = proc::now().plus_us(SLOW_US);
         self.say(&format!("this standby can take the place of node {}", origin.me));
         Ok(true)
     }

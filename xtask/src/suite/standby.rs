@@ -19,6 +19,7 @@ checks!("standby":
     a_failed_promotion_takes_nobody_out,
     readers_write_nothing_after_a_promotion,
     all_follow_set_conninfo,
+    one_that_is_not_ready_keeps_no_log,
 );
 
 const READY: &str = "this standby can take the place of node 3";
@@ -267,4 +268,34 @@ fn all_follow_set_conninfo(a: &Arena) -> Result<()> {
     second.kill()?;
     own.cluster.destroy()?;
     followed
+}
+
+/// Only offers move its slot.
+fn one_that_is_not_ready_keeps_no_log(a: &Arena) -> Result<()> {
+    let (cluster, first) = with_standby(a, "unready", "")?;
+    let own = Arena::new(cluster);
+    let (node, port) = (own.cluster.node(1)?, free_port(&own)?);
+    let second = Server::new(8, &own.cluster.dir.join("second"), port);
+    let lets_go = || {
+        until("the first is ready", GO_ON_WITHIN, || {
+            Ok((said_since(&first, 0, "can take the place of node 1")? > 0).then_some(()))
+        })?;
+        second.clone_from(node, "second")?;
+        let set = [("port", port.to_string()), ("max_wal_size", "32MB".to_owned())];
+        second.configure(&set.map(|(name, value)| (name.to_owned(), value)))?;
+        second.start()?;
+        let end = own.ask(1, "SELECT pg_current_wal_lsn()")?;
+        for _ in 0..4 {
+            own.run(1, "SELECT pg_logical_emit_message(false, 's', 's'), pg_switch_wal()")?;
+        }
+        let moved = format!("SELECT restart_lsn > '{end}' FROM pg_replication_slots");
+        until("the second lets go of its log", GO_ON_WITHIN, || {
+            Ok((second.connect()?.one(&moved)? == "t").then_some(()))
+        })
+    };
+    let lets_go = lets_go();
+    first.discard()?;
+    second.discard()?;
+    own.cluster.destroy()?;
+    lets_go
 }

@@ -7,6 +7,9 @@
 use mtm_core::{GenNum, Gid, Lsn};
 use std::collections::VecDeque;
 
+/// Room for so many marks stays when all are confirmed.
+const USUAL_MARKS: usize = 1 << 16;
+
 /// The place in one peer's stream.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Position {
@@ -64,9 +67,15 @@ impl Position {
             self.confirmed = self.confirmed.max(limit.min(*lsn));
             self.marks.pop_front();
         }
+        self.marks.shrink_to(USUAL_MARKS);
         if idle {
             self.confirmed = self.confirmed.max(limit);
         }
+    }
+
+    /// How many commits of the peer's log wait for being confirmed. Each takes memory.
+    pub fn unconfirmed(&self) -> usize {
+        self.marks.len()
     }
 
     /// How far the stream was read.

@@ -51,6 +51,8 @@ const EARLIER_US: u64 = 10_000;
 const HELD_US: u64 = 10_000;
 /// Transactions that wait for a worker before the stream is read on.
 const MAX_WAITING: usize = 256;
+/// Commits that this node has yet to replay before the stream is read on: 32 MB.
+const MAX_UNCONFIRMED: usize = 1 << 20;
 /// Messages of the stream after which the line is looked at, too.
 const LINE_EVERY: u32 = 32;
 
@@ -334,7 +336,10 @@ impl Receiver {
     }
 
     fn may_read(&self) -> bool {
-        self.waiting.len() < MAX_WAITING && self.held.is_none()
+        // Only the replay from another node confirms these, and it needs nothing of this stream.
+        let is_ahead = self.position.unconfirmed() > MAX_UNCONFIRMED
+            && shmem::header().replay_from.load(Ordering::Acquire) != 0;
+        self.waiting.len() < MAX_WAITING && self.held.is_none() && !is_ahead
     }
 
     /// Until when to wait for events: conflicts are looked for while work is outstanding.

@@ -16,6 +16,8 @@ enum Clock {
 
 thread_local! {
     static CLOCK: Cell<Option<Clock>> = const { Cell::new(None) };
+    /// Whether all queries belong to a commit that has such a clock: the server runs some to describe views.
+    static COMMITS: Cell<bool> = const { Cell::new(false) };
 }
 
 /// When the server's clock is to ring, if it runs.
@@ -37,7 +39,7 @@ fn now() -> pg_sys::TimestampTz {
 pub fn statement_ended() {
     match running_until() {
         Some(end) => CLOCK.set(Some(Clock::Left(end - now()))),
-        None if CLOCK.get().is_some() && !may_be_of_commit() => CLOCK.set(None),
+        None if CLOCK.get().is_some() && !COMMITS.get() && !may_be_of_commit() => CLOCK.set(None),
         None => {}
     }
 }
@@ -56,9 +58,15 @@ fn may_be_of_commit() -> bool {
     }
 }
 
-/// The running transaction has ended.
+/// The running transaction is about to be committed or prepared.
+pub fn commit_begins() {
+    COMMITS.set(CLOCK.get().is_some());
+}
+
+/// It has ended.
 pub fn transaction_ended() {
     CLOCK.set(None);
+    COMMITS.set(false);
 }
 
 /// `lock_timeout` in microseconds, if there is one.

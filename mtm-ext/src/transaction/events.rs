@@ -42,6 +42,7 @@ unsafe extern "C-unwind" fn xact_event(event: pg_sys::XactEvent::Type, _arg: *mu
 
 #[pgrx::pg_guard]
 extern "C-unwind" fn begins() -> u64 {
+    timeouts::commit_begins();
     check_writer();
     (callbacks().begins)().map_or(0, |xid| xid.0)
 }
@@ -65,6 +66,7 @@ extern "C-unwind" fn is_refused(xid: u64) -> bool {
 extern "C-unwind" fn other_event(event: pg_sys::XactEvent::Type) {
     match event {
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => {
+            timeouts::commit_begins();
             check_writer();
             super::prepare_name::lock();
             (callbacks().pre_prepare)();

@@ -165,7 +165,11 @@ fn statement_timeout_ends_a_commit(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE w_statement(id int PRIMARY KEY)")?;
     let open = reader(a, "w_statement")?;
     let change = "ALTER TABLE w_statement ADD COLUMN n int";
-    for statement in [change.to_owned(), format!("BEGIN; {change}; COMMIT")] {
+    // This one waits in its commit, which describes the view by a query.
+    let with_view = format!(
+        "BEGIN; SET LOCAL multimaster.row_locks = off; CREATE VIEW w_described AS SELECT 1; {change}; COMMIT"
+    );
+    for statement in [change.to_owned(), format!("BEGIN; {change}; COMMIT"), with_view] {
         let (outcome, time) = with(a, "statement_timeout = '500ms'", &statement)?;
         let refused = refusal(&outcome);
         ensure!(refused == "57014: canceling statement due to statement timeout", "{refused}");

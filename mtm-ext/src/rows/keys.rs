@@ -55,6 +55,7 @@ unsafe fn members(table: pg_sys::Relation, kind: IndexAttrBitmapKind::Type) -> C
 pub(super) fn has_numbers(kind: Oid) -> bool {
     use pg_sys::{INT2OID, INT4OID, INT8OID, TEXTOID, UUIDOID, VARCHAROID};
     matches!(kind, INT2OID | INT4OID | INT8OID | UUIDOID | TEXTOID | VARCHAROID)
+        || matches!(kind, pg_sys::DATEOID | pg_sys::TIMESTAMPOID | pg_sys::TIMESTAMPTZOID)
 }
 
 /// The same number for equal values, also of integers of different sizes.
@@ -66,8 +67,12 @@ pub(super) unsafe fn number(kind: Oid, value: Datum) -> Option<u64> {
     unsafe {
         match kind {
             pg_sys::INT2OID => Some(i64::from(value.value() as i16).cast_unsigned()),
-            pg_sys::INT4OID => Some(i64::from(value.value() as i32).cast_unsigned()),
-            pg_sys::INT8OID => Some(value.value() as u64),
+            pg_sys::INT4OID | pg_sys::DATEOID => {
+                Some(i64::from(value.value() as i32).cast_unsigned())
+            }
+            pg_sys::INT8OID | pg_sys::TIMESTAMPOID | pg_sys::TIMESTAMPTZOID => {
+                Some(value.value() as u64)
+            }
             pg_sys::UUIDOID => Some(of_bytes(&*value.cast_mut_ptr::<[u8; 16]>())),
             pg_sys::TEXTOID | pg_sys::VARCHAROID => {
                 let text = value.cast_mut_ptr::<pg_sys::varlena>();

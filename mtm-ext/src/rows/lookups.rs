@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 /// A longer list of values would seem to meet most transactions.
 const MOST_VALUES: usize = 100;
 /// Operators that are true just for values with the same [`keys::number`].
-const EQUAL: [u32; 11] = [
+const EQUAL: [u32; 14] = [
     pg_sys::F_INT2EQ,
     pg_sys::F_INT24EQ,
     pg_sys::F_INT28EQ,
@@ -23,6 +23,9 @@ const EQUAL: [u32; 11] = [
     pg_sys::F_INT8EQ,
     pg_sys::F_UUID_EQ,
     pg_sys::F_TEXTEQ,
+    pg_sys::F_DATE_EQ,
+    pg_sys::F_TIMESTAMP_EQ,
+    pg_sys::F_TIMESTAMPTZ_EQ,
 ];
 
 /// Whether a query has neither NOWAIT nor SKIP LOCKED.

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 checks!("awaited_rows":
     each_scan_waits_for_its_keys,
+    dates_and_timestamps_are_keys,
     scans_wait_for_the_keys_that_they_compute,
     functions_wait_for_what_they_read,
     what_a_function_has_not_seen_stays_hidden,
@@ -54,6 +55,30 @@ fn waits(reader: &Session, sql: &str) -> Result<()> {
 fn waits_by_key(reader: &Session, sql: &str, changed: &[&str]) -> Result<()> {
     passes(reader, &sql.replace('#', "3"))?;
     changed.iter().try_for_each(|key| waits(reader, &sql.replace('#', key)))
+}
+
+/// Not where two of these types are compared: their numbers have other units.
+fn dates_and_timestamps_are_keys(a: &Arena) -> Result<()> {
+    let tables =
+        "CREATE TABLE d (day date PRIMARY KEY, local timestamp UNIQUE, whole timestamptz UNIQUE);
+         CREATE TABLE n (id int PRIMARY KEY); INSERT INTO n VALUES (1)";
+    let change = "INSERT INTO d VALUES ('1999-01-01', '1999-01-01', '1999-01-01'); DELETE FROM n";
+    patiently(a, tables, |cluster, writer, reader| {
+        reader.run("SET enable_seqscan = off")?;
+        while_promised(cluster, writer, change, || {
+            for column in ["day", "local", "whole"] {
+                waits_by_key(
+                    reader,
+                    &format!("SELECT FROM d WHERE {column} = '1999-01-0#'"),
+                    &["1"],
+                )?;
+                for kind in ["date", "timestamp", "timestamptz"] {
+                    waits(reader, &format!("SELECT FROM d WHERE {column} = '1999-01-01'::{kind}"))?;
+                }
+            }
+            Ok(())
+        })
+    })
 }
 
 fn each_scan_waits_for_its_keys(a: &Arena) -> Result<()> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 checks!("optimistic":
     the_loser_is_executed_again,
+    also_by_a_date_and_beside_triggers_of_inserts,
     nobody_else_loses,
     who_may_wait_for_more_asks,
 );
@@ -81,6 +82,33 @@ fn the_loser_is_executed_again(a: &Arena) -> Result<()> {
         })?;
     }
     a.expect("SELECT sum(n) FROM o_met", &n.to_string())
+}
+
+/// Only who has not asked can lose.
+fn also_by_a_date_and_beside_triggers_of_inserts(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE o_daily (day date, id int, n int, PRIMARY KEY (day, id));
+         INSERT INTO o_daily SELECT '2020-02-29', id, 0 FROM generate_series(1, 9) id;
+         CREATE FUNCTION o_nothing() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+         CREATE TRIGGER o_others AFTER INSERT OR DELETE ON o_daily FOR EACH ROW EXECUTE FUNCTION o_nothing()",
+    )?;
+    let (one, two) = (a.on(1)?, a.on(2)?);
+    let add = |id| format!("UPDATE o_daily SET n = n + 1 WHERE day = '2020-02-29' AND id = {id}");
+    for session in [&one, &two] {
+        session.run("SET enable_seqscan = off")?;
+    }
+    let mut n = 0;
+    until_lost(a, || {
+        for (id, session) in (2..=9).zip([&one, &two].into_iter().cycle()).cycle().take(160) {
+            session.run(&add(id))?;
+        }
+        let slowly = format!("{} RETURNING pg_sleep(0.1)", add(1));
+        let (first, second) = Arena::both(|| one.run(&slowly), || two.run(&slowly));
+        n += 2;
+        Ok(first.and(second).map(drop)?)
+    })?;
+    a.expect("SELECT n FROM o_daily WHERE id = 1", &n.to_string())
 }
 
 /// After some conflicts in a table everybody asks, so each round has a new one.

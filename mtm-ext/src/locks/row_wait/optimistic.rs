@@ -78,7 +78,7 @@ pub(super) unsafe fn checks_call_functions(table: pg_sys::Relation) -> bool {
     }
 }
 
-/// Whether it has others than those of constraints.
+/// Whether an update that moves no row fires others than those of constraints.
 ///
 /// # Safety
 /// The table is open.
@@ -90,6 +90,8 @@ unsafe fn has_triggers(table: &pg_sys::ResultRelInfo) -> bool {
         own.into_iter()
             .chain(roots)
             .flat_map(|all| core::slice::from_raw_parts(all.triggers, all.numtriggers as usize))
-            .any(|trigger| !trigger.tgisinternal)
+            .any(|trigger| {
+                !trigger.tgisinternal && trigger.tgtype as u32 & pg_sys::TRIGGER_TYPE_UPDATE != 0
+            })
     }
 }

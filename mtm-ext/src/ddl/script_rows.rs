@@ -7,12 +7,14 @@ use crate::pg::parse::{elements, written_relations};
 use crate::pg::sqlrun;
 use crate::report;
 use crate::transaction::writes_past_cluster::leads_to_replicated_rows;
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use pgrx::pg_sys::{self, Oid};
 
 thread_local! {
     /// The tables of which the running statement has warned.
     static WARNED: RefCell<Vec<Oid>> = const { RefCell::new(Vec::new()) };
+    /// Whether it creates its extension.
+    static CREATES: Cell<bool> = const { Cell::new(false) };
 }
 
 /// What a query calls that may give each node other values.
@@ -26,7 +28,8 @@ pub(super) enum Draws {
 }
 
 /// Before a statement about an extension is sent.
-pub(super) fn statement_begins() {
+pub(super) fn statement_begins(creates: bool) {
+    CREATES.set(creates);
     WARNED.take();
 }
 
@@ -52,7 +55,7 @@ pub(super) unsafe extern "C-unwind" fn draws(query: *mut pg_sys::Query) -> Draws
     }
 }
 
-/// A query of the script gets its snapshot after this.
+/// A query of the script gets its snapshot after this, unless it has that of another one, as in a stable function.
 ///
 /// # Safety
 /// It has just been planned.
@@ -70,7 +73,8 @@ pub(super) unsafe extern "C-unwind" fn planned(plan: *const pg_sys::PlannedStmt,
             pg_sys::LockRelationOid(table, pg_sys::ShareLock.cast_signed());
         }
         for table in written_relations(plan).filter(counts) {
-            if draws == Draws::Anything || draws == Draws::FromSequences && !is_new(table) {
+            let is_all_new = CREATES.get() && is_new(table);
+            if draws == Draws::Anything || draws == Draws::FromSequences && !is_all_new {
                 warn(table);
             }
         }

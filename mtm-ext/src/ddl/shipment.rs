@@ -102,7 +102,7 @@ pub(super) unsafe fn shipment(
             }
             NodeTag::T_CreateExtensionStmt | NodeTag::T_AlterExtensionStmt => {
                 unlogged::note_reshaping();
-                super::script_rows::statement_begins();
+                super::script_rows::statement_begins(tag(stmt) == NodeTag::T_CreateExtensionStmt);
                 (Rows::None, super::extension_triggers::flags())
             }
             NodeTag::T_AlterEnumStmt

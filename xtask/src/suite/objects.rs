@@ -454,6 +454,7 @@ fn who_draws_values_in_them_is_warned(a: &Arena) -> Result<()> {
         ("CREATE EXTENSION drawn", 0),
         ("ALTER EXTENSION drawn UPDATE TO '2'", 0),
         ("ALTER EXTENSION drawn UPDATE TO '3'", 1),
+        ("DROP EXTENSION drawn; CREATE EXTENSION drawn; ALTER EXTENSION drawn UPDATE TO '3'", 1),
         ("DROP EXTENSION drawn; CREATE EXTENSION drawn VERSION '4'", 1),
     ] {
         let session = a.on(2)?;

@@ -48,12 +48,18 @@ pub fn connect(
     let pause_s = (silence::limit_ms() / 1000 / PROBES).clamp(1, LONGEST_PAUSE_S).to_string();
     let probes = PROBES.to_string();
     if !conninfo.contains("keepalives") {
-        let given = [
+        let ours = [
             ("keepalives_idle", &*pause_s),
             ("keepalives_interval", &*pause_s),
             ("keepalives_count", &*probes),
         ];
-        settings.extend(given.map(|(name, value)| format!(" -c tcp_{name}={value}")));
+        // The other end would give up sooner than the user wants.
+        let given = if conninfo.contains("tcp_user_timeout") {
+            &[("keepalives_idle", "30")]
+        } else {
+            &ours[..]
+        };
+        settings.extend(given.iter().map(|(name, value)| format!(" -c tcp_{name}={value}")));
         keywords.extend(given);
     }
     keywords.push(("options", &settings));

@@ -1,7 +1,7 @@
 //! When the kernel gives up a connection on which nothing is acknowledged any more: its other end has vanished, or a firewall
 //! has forgotten it. By itself that takes a quarter of an hour, and for two nodes nothing else would end it.
 //!
-//! A peer that is only slow, or stands still, still acknowledges. Sessions that wait for an answer need keepalives, too.
+//! A peer that is only slow, or stands still, acknowledges until its socket is full. Sessions that wait for an answer need keepalives, too.
 
 use crate::guc;
 use core::ffi::c_int;

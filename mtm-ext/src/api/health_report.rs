@@ -354,7 +354,9 @@ fn own_problems() -> Vec<Problem> {
         let advice = if status == NodeStatus::Isolated { ISOLATED } else { "" };
         say(Level::Critical, format!("{status}: {reason}"), advice);
     }
-    if super::clients::is_draining() {
+    if crate::worker::smart_shutdown::is_stopping() {
+        say(Level::Warning, "it stops when its last client has gone".to_owned(), "");
+    } else if super::clients::is_draining() {
         say(
             Level::Warning,
             "it is being drained".to_owned(),

@@ -1,6 +1,6 @@
 //! `mtmctl move` is killed, or loses the network, at each of its steps. Clients go on, and so does the next run.
 
-use super::arena::Arena;
+use super::arena::{Arena, flat};
 use super::mover::{Mover, empty, is_closed, nothing_left, outcome, shop};
 use super::shop::{Clients, under_load};
 use super::tripwire::Tripwire;
@@ -20,6 +20,8 @@ checks!("move":
     so_does_a_move_whose_log_is_gone,
     who_gives_up_without_the_new_side_hears_of_its_slots,
     views_of_a_failed_switch_are_filled_again,
+    sequences_go_on_where_they_stand,
+    a_table_is_emptied_on_the_side_that_follows,
 );
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -224,7 +226,7 @@ fn so_does_a_move_whose_log_is_gone(a: &Arena) -> Result<()> {
 fn who_gives_up_without_the_new_side_hears_of_its_slots(a: &Arena) -> Result<()> {
     let (old, new) = (shop(a, "left-old", Kind::Plain)?, empty(a, "left-new", Kind::Plain)?);
     let (fragile, session) = (Fragile::new(a, &old, &new)?, old.session(1)?);
-    fragile.suffer(&[(Cut, &["COPY shop."])], &[], || new.node(1)?.kill())?;
+    fragile.suffer(&[(Cut, &["COPY shop."])], &[], || new.node(1)?.discard())?;
     let slot =
         session.one("SELECT slot_name FROM pg_replication_slots WHERE slot_name ~ '_sync_'")?;
     fragile.mover.succeeds(&["--cancel"], &format!("pg_drop_replication_slot('{slot}')"))?;
@@ -247,6 +249,48 @@ fn views_of_a_failed_switch_are_filled_again(a: &Arena) -> Result<()> {
     ensure!(found == wanted && found != before, "the view has {found} rows, not {wanted}");
     old.destroy()?;
     new.destroy()
+}
+
+/// Also short ones, and one that is set at the last moment.
+fn sequences_go_on_where_they_stand(a: &Arena) -> Result<()> {
+    let (old, new) = (empty(a, "next-old", Kind::Plain)?, empty(a, "next-new", Kind::Plain)?);
+    let (fragile, session) = (Fragile::new(a, &old, &new)?, old.session(1)?);
+    session.run(
+        "CREATE TABLE t(id int PRIMARY KEY); CREATE SEQUENCE few MAXVALUE 99; CREATE SEQUENCE round MAXVALUE 99 CYCLE;
+         CREATE SEQUENCE late; SELECT nextval('few'), nextval('round'), nextval('late')",
+    )?;
+    let command = fragile.up_to(&["LOCK TABLE mtm_move.identity"; 2], &["--switch"])?;
+    session.run("SELECT setval('late', 1000, false)")?;
+    fragile.wire.heal();
+    outcome(command)?;
+    fragile.mover.succeeds(&["--switch"], "the database has moved")?;
+    let next = new.session(1)?.run("SELECT nextval('few'), nextval('round'), nextval('late')")?;
+    ensure!(flat(&next) == "2,2,1000", "they go on with {next:?}");
+    old.destroy()?;
+    new.destroy()
+}
+
+/// That fires the triggers which refuse everybody else. They are no code of the table's owner.
+fn a_table_is_emptied_on_the_side_that_follows(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    for (name, kind) in [("plain", Kind::Plain), ("nodes", Kind::Multimaster)] {
+        let old = shop(a, &format!("emptied-{name}"), kind)?;
+        let new = empty(a, &format!("emptying-{name}"), Kind::Plain)?;
+        old.session(1)?.run("ALTER TABLE shop.tally OWNER TO shop_app")?;
+        let mover = Mover::new(a, &old, &new)?;
+        mover.succeeds(&["--switch", "--way-back"], "the old side follows")?;
+        is_closed(&old)?;
+        new.session(1)?.run("TRUNCATE shop.tally")?;
+        until("the old side follows", PATIENCE, || {
+            Ok((old.session(1)?.one("SELECT count(*) FROM shop.tally")? == "0").then_some(()))
+        })?;
+        mover.succeeds(&["--back"], "the old side takes writes again")?;
+        old.destroy()?;
+        new.destroy()?;
+    }
+    Ok(())
 }
 
 /// The session that holds another node's writers is lost at the last moment, and one of them writes. Then he and the

@@ -34,8 +34,11 @@ pub(super) fn shop(a: &Arena, name: &str, kind: Kind) -> Result<Cluster> {
 pub(super) fn is_closed(side: &Cluster) -> Result<()> {
     for node in &side.nodes {
         let session = node.connect()?;
-        let refused = session.refused("DELETE FROM shop.receipt")?;
-        ensure!(refused.state == "57P03", "node {}: {refused}", node.id);
+        for role in ["origin", "replica"] {
+            session.run(&format!("SET session_replication_role = {role}"))?;
+            let refused = session.refused("DELETE FROM shop.receipt")?;
+            ensure!(refused.state == "57P03", "node {}, as {role}: {refused}", node.id);
+        }
         session.run("SELECT FROM shop.receipt LIMIT 1")?;
     }
     Ok(())

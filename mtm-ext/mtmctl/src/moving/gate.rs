@@ -3,7 +3,7 @@
 //! A table that is locked on one node stops the commits of the others, but not their statements; and a schema change
 //! of that table loses against them. At the gate they wait before they have written anything.
 
-use super::hold::REFUSAL;
+use super::hold::{LETS_FOLLOWER_PASS, REFUSAL, trigger};
 use super::names;
 use super::sides::{PRIVATE, WRITABLE, is_node};
 use crate::progress::Step;
@@ -29,7 +29,7 @@ const TRIGGER: &str = "SELECT FROM pg_catalog.pg_trigger AS t WHERE t.tgrelid = 
 /// Tables whose writers do not come to the gate.
 pub(super) fn unguarded() -> String {
     format!(
-        "{NAME} FROM {WRITABLE} AND NOT EXISTS ({TRIGGER} AND t.tgenabled = 'O') ORDER BY c.oid"
+        "{NAME} FROM {WRITABLE} AND NOT EXISTS ({TRIGGER} AND t.tgenabled = 'A') ORDER BY c.oid"
     )
 }
 
@@ -44,7 +44,7 @@ pub(super) fn put_up(side: &Node) -> Result<()> {
             "BEGIN; CREATE TABLE mtm_move.gate (nothing int PRIMARY KEY); \
              CREATE VIEW mtm_move.state AS SELECT false AS moved; \
              CREATE FUNCTION mtm_move.pass() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER \
-               SET search_path = pg_catalog, pg_temp AS $f$ BEGIN \
+               SET search_path = pg_catalog, pg_temp AS $f$ BEGIN {LETS_FOLLOWER_PASS}; \
                PERFORM FROM mtm_move.gate FOR KEY SHARE; \
                IF (SELECT moved FROM mtm_move.state) THEN {REFUSAL}; END IF; \
                RETURN NULL; END $f$; \
@@ -52,12 +52,7 @@ pub(super) fn put_up(side: &Node) -> Result<()> {
         );
         side.ask(&create, &[]).context("the cluster could not be prepared; run this again")?;
     }
-    one_by_one(side, &unguarded(), |table| {
-        format!(
-            "CREATE OR REPLACE TRIGGER mtm_moved BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {table} \
-             FOR EACH STATEMENT EXECUTE FUNCTION mtm_move.pass()"
-        )
-    })?;
+    one_by_one(side, &unguarded(), |table| trigger("CREATE OR REPLACE", table, "pass"))?;
     step.end();
     Ok(())
 }

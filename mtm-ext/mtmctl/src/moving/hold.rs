@@ -22,6 +22,10 @@ const SETTINGS: &str = "SET client_min_messages = warning; \
 const BEGIN: &str = "BEGIN; SET LOCAL idle_in_transaction_session_timeout = '4s'; SET LOCAL synchronous_commit = on";
 /// Between two statements that psql sends together: writers wait for one answer, not for hundreds.
 pub(super) const AT_ONCE: &str = " \\; ";
+/// Our triggers fire for all, and one that follows the other side must get past them.
+pub(super) const LETS_FOLLOWER_PASS: &str = "IF current_setting('session_replication_role') = 'replica' THEN \
+     IF EXISTS (SELECT FROM pg_stat_subscription WHERE pid = pg_backend_pid() AND subname = 'mtm_move') THEN \
+     RETURN NULL; END IF; END IF";
 /// What writers hear in the end.
 pub(super) const REFUSAL: &str = "RAISE EXCEPTION 'this database has moved to another place' \
      USING ERRCODE = '57P03', HINT = 'Connect to the new place and repeat the transaction.'";
@@ -99,14 +103,9 @@ impl Hold {
     /// When they are not, or when nobody can say whether they are.
     pub(super) fn close(mut self) -> Result<Duration> {
         let goes_on = "writers could not be refused, and go on where they are";
-        let trigger = |relation: &String| {
-            format!(
-                "CREATE TRIGGER mtm_moved BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {relation} \
-                 FOR EACH STATEMENT EXECUTE FUNCTION mtm_move.refuse()"
-            )
-        };
         let mut all = vec![format!(
-            "CREATE FUNCTION mtm_move.refuse() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN {REFUSAL}; END $f$"
+            "CREATE FUNCTION mtm_move.refuse() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp \
+             AS $f$ BEGIN {LETS_FOLLOWER_PASS}; {REFUSAL}; END $f$"
         )];
         if self.gates.is_some() {
             let open = self.session.ask(&gate::unguarded()).context(goes_on)?.concat();
@@ -117,7 +116,7 @@ impl Hold {
             );
             all.push(gate::CLOSE.to_owned());
         } else {
-            all.extend(self.relations.iter().map(trigger));
+            all.extend(self.relations.iter().map(|table| trigger("CREATE", table, "refuse")));
         }
         self.session.ask(&all.join(AT_ONCE)).context(goes_on)?;
         self.session.ask("COMMIT").context(
@@ -126,6 +125,15 @@ impl Hold {
         )?;
         Ok(self.since.elapsed())
     }
+}
+
+/// Statements that let all writers of a table call one of our functions, also loaders that turn triggers off.
+pub(super) fn trigger(create: &str, table: &str, function: &str) -> String {
+    format!(
+        "{create} TRIGGER mtm_moved BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {table} \
+         FOR EACH STATEMENT EXECUTE FUNCTION mtm_move.{function}(){AT_ONCE}\
+         ALTER TABLE ONLY {table} ENABLE ALWAYS TRIGGER mtm_moved"
+    )
 }
 
 /// Begins a transaction with a statement that takes locks, unless somebody keeps them until then.

@@ -7,12 +7,12 @@ use super::schema;
 use super::sides::Sides;
 use crate::sql::Session;
 use anyhow::{Context, Result, bail};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// A client may have taken a number, and write it on the new side: the next ones begin behind it.
+/// A client may have taken a number, and write it on the new side: the next ones begin behind it, unless few are left.
 const USED: &str = "SELECT pg_catalog.format('%I.%I', schemaname, sequencename), increment_by > 0, \
-       CASE WHEN increment_by > 0 THEN least(max_value, last_value + 100::numeric * increment_by) \
-       ELSE greatest(min_value, last_value + 100::numeric * increment_by) END \
+       CASE WHEN last_value + 1000::numeric * increment_by BETWEEN min_value AND max_value \
+       THEN last_value + 100::numeric * increment_by ELSE last_value END \
      FROM pg_catalog.pg_sequences WHERE last_value IS NOT NULL AND schemaname <> 'mtm'";
 /// With the table whose identity column it fills, if any.
 const UNUSED: &str = "SELECT name, (SELECT d.refobjid::regclass FROM pg_depend AS d \
@@ -22,17 +22,17 @@ const UNUSED: &str = "SELECT name, (SELECT d.refobjid::regclass FROM pg_depend A
        WHERE (e.classid, e.objid, e.deptype) = ('pg_class'::regclass, name::regclass, 'e'))";
 
 /// Sets those that nobody has used since they were made or set. No view shows where they stand, and `pg_dump`
-/// takes too long for writers to wait.
-pub(super) fn set_unused(sides: &Sides, new: &mut Session) -> Result<()> {
+/// takes too long for writers to wait. Returns their names.
+pub(super) fn set_unused(sides: &Sides, new: &mut Session) -> Result<BTreeSet<String>> {
     let unused = sides.old.ask(UNUSED, &[])?;
     if unused.is_empty() {
-        return Ok(());
+        return Ok(BTreeSet::new());
     }
     let major = schema::major(&sides.old)?.max(schema::major(&sides.new)?);
     let mut dump = dump::program(&dump::programs(&sides.programs, major)?, "pg_dump", &sides.old);
     // Of a node only `pg_dump` hears where one server's sequence would stand.
     dump.env("PGAPPNAME", "pg_dump").arg("--data-only");
-    let mut names = Vec::new();
+    let mut names = BTreeSet::new();
     for row in &unused {
         let [name, table] = row.as_slice() else { bail!("unexpected answer") };
         dump.arg("-t").arg(names::checked(name)?);
@@ -40,7 +40,7 @@ pub(super) fn set_unused(sides: &Sides, new: &mut Session) -> Result<()> {
             // Without its table `pg_dump` leaves such a sequence out.
             dump.args(["-t", names::checked(table)?, "--exclude-table-data", table]);
         }
-        names.push(name);
+        names.insert(name.clone());
     }
     let dump = dump::text(dump, &[])?;
     let positions: BTreeMap<_, _> = dump.lines().filter_map(position).collect();
@@ -50,11 +50,22 @@ pub(super) fn set_unused(sides: &Sides, new: &mut Session) -> Result<()> {
             position.with_context(|| format!("{name} is no sequence any more"))?;
         setval(name, *value, *called)
     };
-    set(new, &names.into_iter().map(statement).collect::<Result<Vec<_>>>()?)
+    set(new, &names.iter().map(statement).collect::<Result<Vec<_>>>()?)?;
+    Ok(names)
 }
 
 /// Sets all others, while writers wait.
-pub(super) fn set_used(hold: &mut Hold, new: &mut Session) -> Result<()> {
+pub(super) fn set_used(
+    hold: &mut Hold,
+    new: &mut Session,
+    unused: &BTreeSet<String>,
+) -> Result<()> {
+    let now = hold.session.ask(UNUSED)?;
+    if let Some(name) =
+        now.iter().filter_map(|row| row.first()).find(|name| !unused.contains(*name))
+    {
+        bail!("sequence {name} was set meanwhile. Run this again");
+    }
     let farthest = farthest(&hold.ask_all(USED)?)?;
     let statements = farthest.iter().map(|(name, value)| setval(name, *value, true));
     set(new, &statements.collect::<Result<Vec<_>>>()?)

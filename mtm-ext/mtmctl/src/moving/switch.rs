@@ -62,7 +62,7 @@ fn compare_all(sides: &Sides) -> Result<()> {
 fn close(sides: &Sides, way: Way) -> Result<()> {
     let mut follower = Follower::open(sides)?;
     let mut objects = Copier::begin(sides).context(GOES_ON)?;
-    sequences::set_unused(sides, &mut follower.new).context(GOES_ON)?;
+    let unused = sequences::set_unused(sides, &mut follower.new).context(GOES_ON)?;
     catch_up(&mut follower)?;
     objects.bring_changes().context(GOES_ON)?;
 
@@ -88,7 +88,7 @@ fn close(sides: &Sides, way: Way) -> Result<()> {
         new_tables.iter().flatten().eq(["0"]),
         "a table was created meanwhile; {GOES_ON}. Run this again"
     );
-    sequences::set_used(&mut hold, &mut follower.new).context(GOES_ON)?;
+    sequences::set_used(&mut hold, &mut follower.new, &unused).context(GOES_ON)?;
     if way == Way::AndBack {
         back::begin_here(&mut hold, &mut follower.new).context(GOES_ON)?;
     }

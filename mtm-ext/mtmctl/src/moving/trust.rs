@@ -48,8 +48,10 @@ const CODE: &str = "WITH RECURSIVE ordinary AS (SELECT oid FROM pg_roles WHERE N
          WHERE c.oid IN (TABLE refreshed) AND r.ev_type = '1' \
        UNION ALL SELECT p.tableoid, p.oid, c.relowner, p.polqual::text \
          FROM pg_policy AS p JOIN pg_class AS c ON c.oid = p.polrelid WHERE c.oid IN (TABLE refreshed) \
-       UNION ALL SELECT t.tableoid, t.oid, c.relowner, concat(':funcid ', t.tgfoid, ' ', t.tgqual) \
-         FROM pg_trigger AS t JOIN pg_class AS c ON c.oid = t.tgrelid WHERE t.tgenabled IN ('A', 'R')) \
+       UNION ALL SELECT t.tableoid, t.oid, c.relowner, concat(':funcid ' || f.oid, ' ', t.tgqual) \
+         FROM pg_trigger AS t JOIN pg_class AS c ON c.oid = t.tgrelid \
+         LEFT JOIN pg_proc AS f ON f.oid = t.tgfoid AND f.pronamespace IS DISTINCT FROM to_regnamespace('mtm_move') \
+         WHERE t.tgenabled IN ('A', 'R')) \
      SELECT DISTINCT translate(format('%s %s calls %s, as role %s has written', o.type, o.identity, p.oid::regprocedure, \
        (CASE WHEN p.proowner IN (TABLE ordinary) THEN p.proowner ELSE code.owner END)::regrole), E'\\n\\r', '  ') \
      FROM code CROSS JOIN regexp_matches(code.tree, ':(?:funcid|opfuncid|aggfnoid|winfnoid) ([0-9]+)', 'g') AS m(found) \

@@ -20,6 +20,7 @@ checks!("waits":
     lock_timeout_is_for_locks_only,
     a_late_answer_is_no_lock,
     statement_timeout_ends_a_commit,
+    also_one_that_describes_a_view,
     also_the_last_one_of_a_procedure,
     but_only_as_the_server_counts,
 );
@@ -165,11 +166,7 @@ fn statement_timeout_ends_a_commit(a: &Arena) -> Result<()> {
     a.run(1, "CREATE TABLE w_statement(id int PRIMARY KEY)")?;
     let open = reader(a, "w_statement")?;
     let change = "ALTER TABLE w_statement ADD COLUMN n int";
-    // This one waits in its commit, which describes the view by a query.
-    let with_view = format!(
-        "BEGIN; SET LOCAL multimaster.row_locks = off; CREATE VIEW w_described AS SELECT 1; {change}; COMMIT"
-    );
-    for statement in [change.to_owned(), format!("BEGIN; {change}; COMMIT"), with_view] {
+    for statement in [change.to_owned(), format!("BEGIN; {change}; COMMIT")] {
         let (outcome, time) = with(a, "statement_timeout = '500ms'", &statement)?;
         let refused = refusal(&outcome);
         ensure!(refused == "57014: canceling statement due to statement timeout", "{refused}");
@@ -179,6 +176,22 @@ fn statement_timeout_ends_a_commit(a: &Arena) -> Result<()> {
     open.run("COMMIT")?;
     with(a, "statement_timeout = '20s'", change)?.0?;
     a.expect("SELECT count(n) FROM w_statement", "0")
+}
+
+/// The server does that by a query, after it has stopped its own clock.
+fn also_one_that_describes_a_view(a: &Arena) -> Result<()> {
+    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(1, "CREATE VIEW w_described AS SELECT 1 AS n")?;
+    let (writer, reader) = (a.by_votes(1)?.patience(Duration::from_secs(20)), a.on(2)?);
+    writer.run("BEGIN; CREATE OR REPLACE VIEW w_described AS SELECT 2 AS n")?;
+    reader.run("BEGIN; TABLE w_described")?;
+    writer.run("SET LOCAL statement_timeout = '500ms'")?;
+    let refused = writer.refused("COMMIT")?;
+    ensure!(refused.state == "57014", "{refused}");
+    reader.run("COMMIT")?;
+    a.expect("TABLE w_described", "1")
 }
 
 /// Who waits for a catalog exclusively keeps the streams from reading it, and would wait for ever for

@@ -1,5 +1,6 @@
 //! What a transaction touches, so far as conflicts go.
 
+use crate::ddl::Message;
 use crate::relations::{self, Fate};
 use crate::row::{
     Column, ColumnType, Old, Relation, ReplicaIdentity, RowMessage, RowReader, Tuple, Value,
@@ -221,17 +222,19 @@ impl Tracer {
                     known(table)?.replaced(footprint, old);
                 }
                 RowMessage::Delete { table, old } => known(table)?.removed(footprint, old),
-                RowMessage::Truncate { tables: truncated, cascade, .. } => {
+                RowMessage::Truncate { tables: truncated, cascade, restart } => {
                     for table in truncated.iter() {
                         known(table)?.emptied(footprint);
                     }
-                    if cascade {
+                    // Who moves a sequence on need not touch its table.
+                    if cascade || restart {
                         footprint.touch_everything();
                     }
                 }
                 RowMessage::Ddl(bytes) if crate::settings::is_settings(bytes) => {}
                 RowMessage::Ddl(bytes) if crate::replica_mode::decode(bytes).is_some() => {}
                 RowMessage::Ddl(bytes) if relations::fate(bytes) == Some(Fate::Truncated) => {}
+                RowMessage::Ddl(bytes) if moves_a_sequence_on(bytes) => {}
                 RowMessage::Ddl(_) => footprint.touch_everything(),
                 RowMessage::Subxact(_) => {}
                 // What it does to a user's transaction, and to the rows of that, is not among its rows.
@@ -240,6 +243,11 @@ impl Tracer {
         }
         Ok(())
     }
+}
+
+/// Whether it only says how far a sequence has come, as most inserts do. These may be applied in any order.
+fn moves_a_sequence_on(bytes: &[u8]) -> bool {
+    matches!(crate::sequences::decode(bytes), Ok((_, Message::Floor { strict: false, .. })))
 }
 
 /// The name of a table in a footprint.
@@ -549,6 +557,28 @@ mod tests {
         let mut ddl = Vec::new();
         RowWriter::new(&mut ddl).ddl(b"create table u()");
         assert!(of(&ddl).is_everything() && of(&ddl).conflicts_with(&Footprint::new()));
+    }
+
+    #[test]
+    fn values_of_sequences_keep_their_order_only_with_what_sets_them_back() {
+        let saying = |message: Message| {
+            let holders = crate::sequences::Holders { owner: b"o".into(), setters: Vec::new() };
+            let mut out = Vec::new();
+            RowWriter::new(&mut out).ddl(&crate::sequences::encode(&holders, &message, false));
+            of(&out)
+        };
+        let (schema, name) = (|| b"public".into(), || b"s".into());
+        let floor = |strict| Message::Floor { schema: schema(), name: name(), last: 7, strict };
+        let drawn = saying(floor(false));
+        assert!(!drawn.conflicts_with(&drawn));
+        let set = Message::Sequence { schema: schema(), name: name(), last: 1, called: false };
+        let mut restart = Vec::new();
+        let mut w = RowWriter::new(&mut restart);
+        w.described(&description(b"t", ReplicaIdentity::Default));
+        w.truncate(&[0], false, true);
+        for other in [saying(set), saying(floor(true)), of(&restart)] {
+            assert!(drawn.conflicts_with(&other));
+        }
     }
 
     #[test]

@@ -37,6 +37,12 @@ const ONE_ROW: Workload = Workload {
     each: 1_500,
 };
 
+const SERIAL_ROW: Workload = Workload {
+    name: "one row inserted, serial key",
+    script: "INSERT INTO rejoin_serial DEFAULT VALUES;\n",
+    each: 1_500,
+};
+
 const HUNDRED_ROWS: Workload = Workload {
     name: "100 rows inserted, index, foreign key",
     script: "\\set n :n + 1\n\
@@ -82,11 +88,12 @@ pub(super) fn run(options: &Options, dir: &Path) -> Result<()> {
          CREATE TABLE rejoin_child(id bigint PRIMARY KEY,
                                    parent int NOT NULL REFERENCES rejoin_parent, note text);
          CREATE INDEX ON rejoin_child(parent);
+         CREATE TABLE rejoin_serial(n serial PRIMARY KEY);
          CREATE TABLE rejoin_mark(n serial PRIMARY KEY)",
     )?;
     let heading = ["missed", "replayed by", "transactions", "s", "per s", "start to online, s"];
     let mut table = Table::new(heading);
-    for workload in [&ONE_ROW, &HUNDRED_ROWS] {
+    for workload in [&ONE_ROW, &SERIAL_ROW, &HUNDRED_ROWS] {
         for workers in [0, 4] {
             let mut rates = Vec::new();
             for round in 0..options.rounds {

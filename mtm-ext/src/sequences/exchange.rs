@@ -268,6 +268,7 @@ pub(crate) fn function_prepared(function: pg_sys::Oid) {
         pg_sys::F_CURRVAL | pg_sys::F_LASTVAL | pg_sys::F_PG_SEQUENCE_LAST_VALUE => Use::Reads,
         _ => return,
     };
+    super::pass_gate();
     USE.set(USE.get().max(Some(now)));
 }
 
@@ -339,7 +340,7 @@ pub(crate) fn floors() -> Vec<(String, i64)> {
     let _superuser = Superuser::begin();
     let user = |relid| recorded(relid).map_or_else(|| definition(relid), |record| record.user);
     let mut all = all_sequences();
-    all.retain(|relid| lock(*relid));
+    super::standstill::lock_all(&mut all);
     let succeeds = |node: NodeId| shmem::peer(node).holder.load(Ordering::Acquire) != 0;
     let succeeds = shmem::header().joining_set().iter().any(succeeds);
     let mut few = if succeeds { all.clone() } else { Vec::new() };

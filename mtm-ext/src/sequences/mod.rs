@@ -18,6 +18,7 @@ mod pg_dump;
 pub(crate) mod position_view;
 mod series;
 mod setval;
+mod standstill;
 mod transaction_end;
 
 use crate::pg::spi::Spi;
@@ -31,6 +32,7 @@ pub(crate) use exchange::{
     refuse_native_setval,
 };
 pub(crate) use setval::part_ended;
+pub(crate) use standstill::pass_gate;
 pub(crate) use transaction_end::{transaction_ended, transaction_prepared};
 
 use crate::ddl::{Touched, emit_about_new, publications, share, unnoted};

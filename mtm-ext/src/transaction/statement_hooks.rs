@@ -7,6 +7,7 @@ use crate::pg::compat::{self, Port};
 use crate::pg::parse::cells;
 use crate::pg::session::{self, Login};
 use crate::pg::{next_hook, proc, rights, sys, timeouts, xact};
+use crate::sequences;
 use core::cell::Cell;
 use core::ffi::{CStr, c_char, c_int};
 use pgrx::pg_sys::{self, NodeTag};
@@ -201,6 +202,10 @@ unsafe extern "C-unwind" fn check_statement(pstmt: *const pg_sys::PlannedStmt) {
     // SAFETY: as above.
     unsafe {
         single_statement::runs(pstmt);
+        let stmt = (*pstmt).utilityStmt;
+        if (*stmt).type_ == NodeTag::T_CopyStmt && (*stmt.cast::<pg_sys::CopyStmt>()).is_from {
+            sequences::pass_gate();
+        }
         snapshot::before_utility((*pstmt).utilityStmt);
         if matches!(about_statement((*pstmt).utilityStmt), About::Data) {
             upserts::statement_begins((*(*pstmt).utilityStmt).type_);
@@ -257,6 +262,9 @@ unsafe extern "C-unwind" fn check_query(plan: *const pg_sys::PlannedStmt) -> boo
     (callbacks::callbacks().statement)(&|| unsafe { about_query(plan) });
     // SAFETY: as above.
     unsafe {
+        if !only_reads(plan) {
+            sequences::pass_gate();
+        }
         single_statement::runs(plan);
         upserts::query_begins(plan)
     }
@@ -271,15 +279,24 @@ pub(super) unsafe fn about_query(plan: *const pg_sys::PlannedStmt) -> About {
     if unsafe { only_looks(plan) } { About::Cluster } else { About::Data }
 }
 
+/// Whether a plan neither changes nor locks rows; its functions may.
+///
+/// # Safety
+/// A plan.
+unsafe fn only_reads(plan: *const pg_sys::PlannedStmt) -> bool {
+    // SAFETY: the caller's promise.
+    let plan = unsafe { &*plan };
+    plan.commandType == pg_sys::CmdType::CMD_SELECT
+        && !plan.hasModifyingCTE
+        && plan.rowMarks.is_null()
+}
+
 /// Whether a plan does nothing but look at the cluster through the functions and views of schema
 /// `mtm`; catalogs and built-in functions may help.
 pub(super) unsafe fn only_looks(plan: *const pg_sys::PlannedStmt) -> bool {
     // SAFETY: a plan that is about to run, in a transaction; its lists hold what they are said to.
     unsafe {
-        if (*plan).commandType != pg_sys::CmdType::CMD_SELECT
-            || (*plan).hasModifyingCTE
-            || !(*plan).rowMarks.is_null()
-        {
+        if !only_reads(plan) {
             return false;
         }
         let schema = pg_sys::get_namespace_oid(c"mtm".as_ptr(), true);

@@ -3,6 +3,8 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::failover::GO_ON_WITHIN;
+use super::load::{Plan, under_load};
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 
@@ -22,6 +24,7 @@ checks!("shares":
     setval_without_a_planner,
     monotonic_after_many_on_one_node,
     alter_sequences_mends_positions,
+    alter_sequences_under_load,
 );
 
 /// Draws `n` values on a node; none may be there already.
@@ -323,6 +326,29 @@ fn alter_sequences_mends_positions(a: &Arena) -> Result<()> {
         a.run(id, "INSERT INTO h_mend(v) SELECT g FROM generate_series(1, 50) g")?;
     }
     a.expect("SELECT count(*), count(*) FILTER (WHERE id > 400) FROM h_mend", "250,150")
+}
+
+/// Adding a node begins with it. Whatever sequence it locked first, some client would have the other one and want this.
+fn alter_sequences_under_load(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE h_shop(id int PRIMARY KEY); CREATE TABLE h_orders(id serial PRIMARY KEY);
+         CREATE TABLE h_items(id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY);
+         CREATE PROCEDURE h_both(orders_first bool) LANGUAGE plpgsql AS $$ BEGIN
+           IF orders_first THEN INSERT INTO h_orders DEFAULT VALUES; PERFORM pg_sleep(0.01); END IF;
+           INSERT INTO h_items DEFAULT VALUES;
+           IF NOT orders_first THEN PERFORM pg_sleep(0.01); INSERT INTO h_orders DEFAULT VALUES; END IF;
+         END $$",
+    )?;
+    let ids = a.ids();
+    let plan = Plan { before: "CALL h_both($ % 2 = 0)", clients: 4, ..Plan::new("h_shop", &ids) };
+    let (report, ()) = under_load(a, &plan, |load| {
+        load.goes_on(&ids, 20, GO_ON_WITHIN)?;
+        a.on(2)?.patience(GO_ON_WITHIN).run("SELECT mtm.alter_sequences()")?;
+        load.goes_on(&ids, 20, GO_ON_WITHIN)
+    })?;
+    ensure!(report.witness.refused() == 0, "{:?}", report.witness);
+    a.same("SELECT (SELECT sum(id) FROM h_orders), (SELECT sum(id) FROM h_items)").map(drop)
 }
 
 /// That node has come farther than the others know.

@@ -92,6 +92,8 @@ pub struct Conn {
     node: Option<NodeId>,
     /// The [limit of silence](silence) that its socket has; `None` if the user has set one.
     silence_ms: Option<i32>,
+    /// See [`Self::has_unread`].
+    has_unread: bool,
     /// What to begin when an answer is slow to come.
     pub(super) when_slow: Option<fn() -> Meanwhile>,
 }
@@ -346,6 +348,7 @@ impl Conn {
             replicates,
             node: None,
             silence_ms: None,
+            has_unread: false,
             when_slow: None,
         };
         // SAFETY: `raw` is a connection being made.
@@ -467,6 +470,7 @@ impl Conn {
     /// # Errors
     /// When the connection is broken.
     pub fn consume(&mut self) -> Result<(), ConnError> {
+        self.has_unread = true;
         // SAFETY: an open connection.
         if unsafe { pq::PQconsumeInput(self.raw) } == 1 { Ok(()) } else { Err(self.error()) }
     }
@@ -627,6 +631,11 @@ impl Conn {
         Ok(())
     }
 
+    /// Whether [`Self::copy_data`] may have more. Who consumes all the same lets libpq's buffer grow without limit.
+    pub const fn has_unread(&self) -> bool {
+        self.has_unread
+    }
+
     /// Takes the next message of a COPY, if it has arrived.
     ///
     /// # Errors
@@ -635,6 +644,7 @@ impl Conn {
         let mut buffer = core::ptr::null_mut();
         // SAFETY: libpq allocates the buffer, which is copied and freed at once.
         let got = unsafe { pq::PQgetCopyData(self.raw, &raw mut buffer, 1) };
+        self.has_unread = got > 0;
         match got {
             0 => Ok(CopyIn::WouldBlock),
             -1 => match self.next_result()? {

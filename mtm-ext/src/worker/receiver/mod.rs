@@ -291,7 +291,7 @@ impl Receiver {
         vote_line::turn(Some(&self.wait_set));
         open_transactions::turn();
         self.deliver_held();
-        if self.wait_set.may_read(conn) {
+        if !conn.has_unread() && self.wait_set.may_read(conn) {
             conn.consume()?;
         }
         let mut read = 0_u32;
@@ -328,6 +328,10 @@ impl Receiver {
         let sent = conn.flush()?;
         let read = self.may_read();
         shmem::peer(self.origin).received_lsn.store(self.position.received().0, Ordering::Release);
+        if read && conn.has_unread() {
+            self.wait_set.pass();
+            return Ok(());
+        }
         let watch = (read || !sent).then(|| Watch::new(conn, read, !sent));
         let watches: SmallVec<Watch, 2> = watch.into_iter().chain(vote_line::watch()).collect();
         let patience = self.patience_us();

@@ -40,7 +40,9 @@ impl Receiver {
         shmem::peer(self.origin).replaying.store(1, Ordering::Release);
         while recovers_from(self.origin) && !bgworker::is_asked_to_end() && !self.is_renewed() {
             bgworker::handle_signals();
-            conn.consume()?;
+            if !conn.has_unread() {
+                conn.consume()?;
+            }
             while replay.has_room() {
                 match conn.copy_data()? {
                     CopyIn::Data(data) => {
@@ -54,7 +56,7 @@ impl Receiver {
                     }
                 }
             }
-            replay.work(self.workers.len());
+            let has_more = replay.work(self.workers.len());
             if ddl::has_session() {
                 break;
             }
@@ -65,7 +67,7 @@ impl Receiver {
             let sent = conn.flush()?;
             let room = replay.has_room();
             let watch = (room || !sent).then(|| Watch::new(conn, room, !sent));
-            if replay.may_wait() {
+            if !(has_more || room && conn.has_unread()) && replay.may_wait() {
                 self.wait_set.wait(watch.as_slice(), Some(20_000));
             }
         }

@@ -38,6 +38,8 @@ const SMALL: usize = 1024;
 const MAX_WAITING: usize = 1024;
 /// Waiting for room for so long is worth a line in the log: a checkpoint comes sooner.
 const FULL_US: u64 = 15_000_000;
+/// After so long the receiver looks after its stream again, whose sender wants to hear of it.
+const TURN_US: u64 = 200_000;
 /// How often to look whether a replay may begin, if nobody says so.
 const WAIT_US: u64 = 2_000;
 
@@ -137,22 +139,23 @@ impl Replay {
         self.lineup.done()
     }
 
-    /// Does what can be done now. The receiver has `busy` other workers.
-    pub fn work(&mut self, busy: usize) {
+    /// Does what can be done now, or a part of it: then it returns `true`. The receiver has `busy` other workers.
+    pub fn work(&mut self, busy: usize) -> bool {
         let most = guc::MAX_WORKERS.get().unsigned_abs() as usize;
         let wanted = guc::RECOVERY_WORKERS.get().unsigned_abs() as usize;
         self.workers = wanted.min(most.saturating_sub(busy));
+        let began = proc::now();
         loop {
             let mut goes_on = self.collect();
             goes_on |= self.take_in();
             goes_on |= self.start();
             self.lineup.flush_if_due();
             bgworker::handle_signals();
-            if !goes_on {
-                break;
+            if !goes_on || proc::now().since(began) > TURN_US {
+                self.report();
+                return goes_on;
             }
         }
-        self.report();
     }
 
     /// Ends what is under way, and takes in nothing more: what was begun in the machine's table
@@ -244,6 +247,7 @@ impl Replay {
             started = true;
             if !self.crew.is_busy() {
                 self.lineup.flush_if_due();
+                self.report();
             }
         }
         started

@@ -191,17 +191,13 @@ impl Member {
 
 impl Drop for Crew {
     fn drop(&mut self) {
-        for (slot, member) in &self.members {
-            let procno = shmem::workers(|all| {
-                let_go(&mut all[*slot]);
-                all[*slot].procno
-            });
-            if member.ready {
-                proc::wake(procno);
-            } else {
-                // It may not know yet what it was started for.
-                member.handle.terminate();
-            }
+        for (slot, member) in core::mem::take(&mut self.members) {
+            // One that is starting finds no segment, and frees its slot. A signal might end it before it can.
+            drop(member);
+            proc::wake(shmem::workers(|all| {
+                let_go(&mut all[slot]);
+                all[slot].procno
+            }));
         }
     }
 }

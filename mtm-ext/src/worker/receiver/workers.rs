@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 
 /// Shared memory that could not be had is asked for again after so long.
 const AGAIN_US: u64 = 1_000_000;
+/// Why there is no slot or no process for one.
+const TOO_FEW: &str = "max_worker_processes is too low";
 
 /// What the last worker that could not be started has left.
 #[derive(Default)]
@@ -207,7 +209,7 @@ impl Receiver {
         });
         let Some(slot) = slot else {
             self.spare = Spare::Segment(segment);
-            return;
+            return self.refuse_waiting(TOO_FEW);
         };
         match bgworker::start(Kind::Applier(slot as u16)) {
             Some(handle) => {
@@ -220,7 +222,7 @@ impl Receiver {
             None => {
                 self.spare = Spare::Segment(segment);
                 shmem::workers(|all| all[slot] = shmem::free_worker());
-                self.refuse_waiting("max_worker_processes is too low");
+                self.refuse_waiting(TOO_FEW);
             }
         }
     }

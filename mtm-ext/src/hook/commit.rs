@@ -176,7 +176,10 @@ pub fn committed() {
 pub(super) fn seen(gid: Gid, end: Lsn) {
     let mut noted = false;
     machine::feed_after(Input::Visible(gid), |state| {
-        if let Ok(note) = state.notes.entry(gid, || shmem::Note::of(proc::NO_PROC)) {
+        // Sessions that commit once leave theirs for a while. Other nodes' transactions cannot do without one.
+        if state.notes.len() < state.notes.capacity() / 2
+            && let Ok(note) = state.notes.entry(gid, || shmem::Note::of(proc::NO_PROC))
+        {
             note.seen = end.0;
             noted = true;
         }

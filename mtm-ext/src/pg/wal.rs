@@ -56,6 +56,12 @@ pub fn flush(lsn: Lsn) {
     unsafe { pg_sys::XLogFlush(lsn.0) }
 }
 
+/// Writes which transactions are running. A stream can begin to decode only at such a record.
+pub fn list_running() {
+    // SAFETY: as the background writer does it: outside of a transaction, after recovery, with `wal_level = logical`.
+    unsafe { pg_sys::LogStandbySnapshot() };
+}
+
 /// How far a standby has replayed it.
 pub fn replayed() -> Lsn {
     // SAFETY: reads shared memory.

@@ -1,7 +1,8 @@
 //! mtm-campaigner: the machine's clock, its durable record, and everything about generations:
 //! heartbeats, campaigns, who is heard, from whom to recover.
 
-use crate::pg::{bgworker, node_sessions, pipe, proc, shmem, sqlrun, wal, xact};
+use super::flow_control::FlowControl;
+use crate::pg::{bgworker, node_sessions, pipe, proc, shmem, sqlrun, wal, walwake, xact};
 use crate::transaction::wal_records::LogRecord;
 use crate::{cluster, dmq, durable, guc, health, identity, machine};
 use core::num::NonZero;
@@ -29,6 +30,10 @@ const CHECKPOINT_AGAIN_US: u64 = 20_000;
 const LEAST_INTERVAL: u64 = 8192;
 /// A node that lacks no more than this asks to be included.
 const NEAR: u64 = 1 << 20;
+/// One that lacks the log of no more seconds than these will ask soon.
+const SOON: u64 = 15;
+/// Less log in a second is read again in no time.
+const BUSY: u64 = 128 * 1024;
 /// A member that is not ONLINE for so long, and so keeps all commits waiting, is left out.
 const RECOVERY_LIMIT_US: u64 = 10_000_000;
 /// The campaigner looks at its peers at least so often.
@@ -50,6 +55,8 @@ struct Campaigner {
     checkpoint: Instant,
     no_checkpoint_before: Instant,
     syncpoint: Lsn,
+    /// At the last housekeeping.
+    log_end: Lsn,
     /// What the last syncpoint says.
     said: Option<Below>,
     identity: identity::Keeper,
@@ -82,6 +89,7 @@ pub fn run() {
         checkpoint: now.plus_us(CHECKPOINT_US),
         no_checkpoint_before: now,
         syncpoint: Lsn(0),
+        log_end: wal::inserted(),
         said: None,
         identity: identity::Keeper::new(),
     };
@@ -261,13 +269,16 @@ impl Campaigner {
                 membership.status_in_generation(),
                 membership.members_online(),
                 membership.is_fenced(),
+                membership.wanted().is_some(),
             )
         });
-        let Some((num, status, online, fenced)) = view else { return };
+        let Some((num, status, online, fenced, switches)) = view else { return };
         let old = NodeId::new(header.replay_from.load(Ordering::Acquire) as u8);
         let candidates = match status {
             StatusInGeneration::Online => NodeSet::EMPTY,
             _ if fenced => NodeSet::EMPTY,
+            // Its donor is in the next generation first. See below for why the stream stays.
+            StatusInGeneration::Dead if switches => old.into_iter().collect(),
             StatusInGeneration::Dead => online.without(self.me),
             StatusInGeneration::Recovery => match recovery {
                 Some((of, donors)) if of == num => donors.without(self.me),
@@ -315,6 +326,8 @@ impl Campaigner {
         {
             self.write_syncpoint(forgotten, &stragglers);
         }
+        let before = core::mem::replace(&mut self.log_end, end);
+        prepare_for_newcomers(end, end.0.saturating_sub(before.0));
     }
 
     fn write_syncpoint(&mut self, forgotten: Below, stragglers: &[Gid]) {
@@ -363,6 +376,18 @@ impl Campaigner {
         {
             proc::wake(replayer);
         }
+    }
+}
+
+/// A node that is included begins its streams anew, and commits wait while they read old log again: from the last list of
+/// running transactions on, which the server writes only every 15 s. The log has `grown` to this `end` in a second.
+fn prepare_for_newcomers(end: Lsn, grown: u64) {
+    let comes_soon = |node| {
+        let left = walwake::confirmed_by(node).map(|confirmed| end.0.saturating_sub(confirmed.0));
+        cluster::is_linked(node) && left.is_some_and(|left| left / grown <= SOON)
+    };
+    if grown > BUSY && shmem::header().left_out_set().iter().any(comes_soon) {
+        wal::list_running();
     }
 }
 

@@ -43,11 +43,15 @@ pub fn is_open(peer: NodeId) -> bool {
 /// Whether messages flow both ways between this node and `peer`.
 pub fn is_linked(peer: NodeId) -> bool {
     let state = shmem::peer(peer);
-    let heard = state.last_heard_us.load(Ordering::Acquire);
     state.link_up.load(Ordering::Acquire) != 0
         && state.inbox_pid.load(Ordering::Acquire) != 0
-        && heard != 0
-        && proc::now().0.saturating_sub(heard) <= recv_timeout_us()
+        && !is_silent(peer)
+}
+
+/// Whether nothing has come from `peer` for so long that it counts as lost.
+pub fn is_silent(peer: NodeId) -> bool {
+    let heard = shmem::peer(peer).last_heard_us.load(Ordering::Acquire);
+    heard == 0 || proc::now().0.saturating_sub(heard) > recv_timeout_us()
 }
 
 /// Peers that are heard, and this node.

@@ -4,7 +4,7 @@
 use super::local_tables::is_bookkeeping;
 use super::{session, trigger_calls};
 use crate::pg::parse::{elements, written_relations};
-use crate::pg::sqlrun;
+use crate::pg::{catalog, sqlrun};
 use crate::report;
 use crate::transaction::writes_past_cluster::leads_to_replicated_rows;
 use core::cell::{Cell, RefCell};
@@ -73,23 +73,11 @@ pub(super) unsafe extern "C-unwind" fn planned(plan: *const pg_sys::PlannedStmt,
             pg_sys::LockRelationOid(table, pg_sys::ShareLock.cast_signed());
         }
         for table in written_relations(plan).filter(counts) {
-            let is_all_new = CREATES.get() && is_new(table);
+            let is_all_new = CREATES.get() && catalog::is_created_now(table);
             if draws == Draws::Anything || draws == Draws::FromSequences && !is_all_new {
                 warn(table);
             }
         }
-    }
-}
-
-/// # Safety
-/// It is locked.
-unsafe fn is_new(table: Oid) -> bool {
-    // SAFETY: the caller's promise; it is closed again.
-    unsafe {
-        let open = pg_sys::RelationIdGetRelation(table);
-        let is_new = (*open).rd_createSubid != 0;
-        pg_sys::RelationClose(open);
-        is_new
     }
 }
 

@@ -387,6 +387,20 @@ pub unsafe fn is_written_now(row: pg_sys::HeapTuple) -> bool {
     unsafe { pg_sys::TransactionIdIsCurrentTransactionId(writer(row)) }
 }
 
+/// Whether the running transaction has created this relation.
+///
+/// # Safety
+/// It exists, and is locked.
+pub unsafe fn is_created_now(relation: Oid) -> bool {
+    // SAFETY: the caller's promise; it is closed again.
+    unsafe {
+        let open = pg_sys::RelationIdGetRelation(relation);
+        let is_new = (*open).rd_createSubid != 0;
+        pg_sys::RelationClose(open);
+        is_new
+    }
+}
+
 /// Whether the running transaction has written a row of a catalog that has this key in an index, and `counts`.
 ///
 /// # Safety

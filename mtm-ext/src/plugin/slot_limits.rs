@@ -7,7 +7,7 @@
 //! what the checkpoint would do.
 
 use crate::pg::compat::{self, server};
-use crate::pg::{proc, sys};
+use crate::pg::{proc, sys, wal};
 use core::ffi::CStr;
 use core::sync::atomic::{AtomicI32, Ordering};
 use pgrx::pg_sys;
@@ -99,7 +99,7 @@ fn oldest_kept(checkpoint: u64, most_mb: i32) -> u64 {
     // SAFETY: settings, and a position in shared memory.
     let (segment, keep_mb, end) = unsafe {
         let end = match proc::is_in_recovery() {
-            true => pg_sys::GetXLogReplayRecPtr(core::ptr::null_mut()),
+            true => wal::replayed().0,
             false => pg_sys::GetXLogWriteRecPtr(),
         };
         (pg_sys::wal_segment_size as u64, pg_sys::wal_keep_size_mb, end)

@@ -4,7 +4,6 @@
 use super::smart_shutdown;
 use crate::cluster;
 use crate::pg::{proc, shmem, walwake};
-use core::sync::atomic::Ordering;
 use core::time::Duration;
 use mtm_core::NodeId;
 
@@ -18,11 +17,8 @@ pub(super) fn end() {
         return;
     }
     let header = shmem::header();
-    let is_lost = |node: &NodeId| {
-        let heard = mtm_core::Instant(shmem::peer(*node).last_heard_us.load(Ordering::Acquire));
-        header.left_out_set().contains(*node)
-            || proc::now().since(heard) > cluster::recv_timeout_us()
-    };
+    let is_lost =
+        |node: &NodeId| header.left_out_set().contains(*node) || cluster::is_silent(*node);
     let lost: Vec<_> = header.peers_set().iter().filter(is_lost).collect();
     for _ in 0..SIGNALS {
         let readers: Vec<_> = lost.iter().copied().filter_map(walwake::reader_of).collect();

@@ -6,7 +6,6 @@ use super::failover::{BACK_WITHIN, GO_ON_WITHIN, all_online};
 use super::row_waits::while_waits;
 use super::settings::Trio;
 use crate::cluster::Kind;
-use crate::server::compile_module;
 use crate::session::Session;
 use crate::wait::until;
 use anyhow::{Result, ensure};
@@ -156,17 +155,15 @@ fn locks_that_it_has_only_tried_hold_up_nobody(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    let source = a.cluster.dir.join("slow_commit.c");
-    std::fs::write(&source, include_str!("slow_commit.c"))?;
-    let library = compile_module(&source)?;
+    let load = super::causes::slow_commits(a)?;
     a.run(1, "CREATE TABLE av_taken(id int)")?;
-    let (busy, other) = (a.on(1)?, a.on(2)?);
+    let (busy, observer, other) = (a.on(1)?, a.on(1)?, a.on(2)?);
     busy.run("SELECT pg_advisory_lock(74, job) FROM generate_series(1, 20) AS job")?;
     let mut round = 0;
     until("a lock is granted during the commit", Duration::from_secs(20), || {
         let worker = a.on(1)?;
         round += 1;
-        worker.run(&format!("LOAD '{}'", library.display()))?;
+        worker.run(&load)?;
         let pid = worker.backend()?;
         std::thread::scope(|scope| {
             let commit = scope.spawn(|| {
@@ -176,11 +173,11 @@ fn locks_that_it_has_only_tried_hold_up_nobody(a: &Arena) -> Result<()> {
                 ))
             });
             let is_committed = format!("SELECT count(*) FROM av_taken WHERE id = {round}");
-            while a.ask(1, &is_committed)? == "0" && !commit.is_finished() {}
+            while observer.one(&is_committed)? == "0" && !commit.is_finished() {}
             let is_free = other.one("SELECT pg_try_advisory_xact_lock(75, 1)")? == "t";
             let has_lock =
                 format!("SELECT count(*) FROM pg_locks WHERE pid = {pid} AND classid = 74");
-            Ok((is_free && a.ask(1, &has_lock)? == "1").then_some(()))
+            Ok((is_free && observer.one(&has_lock)? == "1").then_some(()))
         })
     })
 }

@@ -291,11 +291,16 @@ fn no_effect_without_its_schema_change(a: &Arena) -> Result<()> {
     Ok(())
 }
 
-/// Also to those who have the catalog's row in their caches, as the worker that applies the next change.
-fn the_origin_shows_a_schema_change_first(a: &Arena) -> Result<()> {
+/// A statement after which a session stands still in its next commit, when that is visible.
+pub(super) fn slow_commits(a: &Arena) -> Result<String> {
     let source = a.cluster.dir.join("slow_commit.c");
     std::fs::write(&source, include_str!("slow_commit.c"))?;
-    let load = format!("LOAD '{}'", compile_module(&source)?.display());
+    Ok(format!("LOAD '{}'", compile_module(&source)?.display()))
+}
+
+/// Also to those who have the catalog's row in their caches, as the worker that applies the next change.
+fn the_origin_shows_a_schema_change_first(a: &Arena) -> Result<()> {
+    let load = slow_commits(a)?;
     a.run(1, "CREATE TABLE ca_cached(id int PRIMARY KEY)")?;
     let may = "SELECT has_table_privilege('public', 'ca_cached', 'SELECT')";
     let (writer, cached) = (a.on(2)?, a.on(2)?);

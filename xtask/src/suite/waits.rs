@@ -180,7 +180,7 @@ fn statement_timeout_ends_a_commit(a: &Arena) -> Result<()> {
 
 /// The server does that by a query, after it has stopped its own clock.
 fn also_one_that_describes_a_view(a: &Arena) -> Result<()> {
-    if a.cluster.kind != crate::cluster::Kind::Multimaster {
+    if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
     a.run(1, "CREATE VIEW w_described AS SELECT 1 AS n")?;

@@ -784,9 +784,7 @@ pub(super) fn is_known_elsewhere(table: Oid) -> bool {
         let mut known = b"rpvmScf".contains(&(form.relkind as u8))
             && form.relpersistence as u8 != pg_sys::RELPERSISTENCE_TEMP;
         if known && catalog::is_written_now(row) {
-            let relation = pg_sys::RelationIdGetRelation(table);
-            known = (*relation).rd_createSubid == 0;
-            pg_sys::RelationClose(relation);
+            known = !catalog::is_created_now(table);
         }
         pg_sys::ReleaseSysCache(row);
         known && !super::super::is_local(table)

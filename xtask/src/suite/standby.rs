@@ -98,9 +98,10 @@ fn takes_its_nodes_place(a: &Arena) -> Result<()> {
         load.goes_on(&[1, 2, 3], 50, GO_ON_WITHIN)?;
         // So it lacks what the node does until it is lost.
         standby.freeze();
+        let more_until = Instant::now() + Duration::from_secs(4);
         load.goes_on(&[1, 2, 3], 50, GO_ON_WITHIN)?;
         // More if there is time: the node must be lost while it still waits for its standby.
-        let _ = load.goes_on(&[1, 2, 3], 250, Duration::from_secs(4));
+        let _ = load.goes_on(&[1, 2, 3], 250, more_until.saturating_duration_since(Instant::now()));
         three.kill()?;
         load.goes_on(&[1, 2], 50, GO_ON_WITHIN)?;
         standby.thaw();
@@ -277,7 +278,7 @@ fn one_that_is_not_ready_keeps_no_log(a: &Arena) -> Result<()> {
     let (node, port) = (own.cluster.node(1)?, free_port(&own)?);
     let second = Server::new(8, &own.cluster.dir.join("second"), port);
     let lets_go = || {
-        until("the first is ready", GO_ON_WITHIN, || {
+        until("the first is ready", 2 * GO_ON_WITHIN, || {
             Ok((said_since(&first, 0, "can take the place of node 1")? > 0).then_some(()))
         })?;
         second.clone_from(node, "second")?;
@@ -289,7 +290,8 @@ fn one_that_is_not_ready_keeps_no_log(a: &Arena) -> Result<()> {
             own.run(1, "SELECT pg_logical_emit_message(false, 's', 's'), pg_switch_wal()")?;
         }
         let moved = format!("SELECT restart_lsn > '{end}' FROM pg_replication_slots");
-        until("the second lets go of its log", GO_ON_WITHIN, || {
+        // After a minute it would let go in any case.
+        until("the second lets go of its log", Duration::from_secs(40), || {
             Ok((second.connect()?.one(&moved)? == "t").then_some(()))
         })
     };

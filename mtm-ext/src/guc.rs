@@ -11,6 +11,8 @@ pub static HEARTBEAT_SEND_TIMEOUT: GucSetting<i32> = GucSetting::<i32>::new(200)
 pub static MAX_WORKERS: GucSetting<i32> = GucSetting::<i32>::new(100);
 /// Apply workers that replay what a donor has committed, beside its receiver.
 pub static RECOVERY_WORKERS: GucSetting<i32> = GucSetting::<i32>::new(4);
+/// ms by which commits are delayed at most, so that a node catches up.
+static MAX_CATCHUP_DELAY: GucSetting<i32> = GucSetting::<i32>::new(20);
 /// ms that functions of a table may take for one row of another node, 0 for no limit.
 pub static FUNCTION_TIMEOUT: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 /// Places for unfinished transactions of the cluster, and finished ones not forgotten yet.
@@ -177,6 +179,16 @@ pub fn init() {
         64,
         GucContext::Sighup,
         GucFlags::default(),
+    );
+    GucRegistry::define_int_guc(
+        c"multimaster.max_catchup_delay",
+        c"Longest delay of a small commit for the sake of a node that cannot catch up otherwise.",
+        c"With 0 such a node stays out until less is written.",
+        &MAX_CATCHUP_DELAY,
+        0,
+        1_000,
+        GucContext::Sighup,
+        GucFlags::UNIT_MS,
     );
     GucRegistry::define_bool_guc(
         c"multimaster.debug_guesses",
@@ -400,4 +412,9 @@ static DEBUG_GUESSES: GucSetting<bool> = GucSetting::<bool>::new(true);
 /// nodes do not differ without it.
 pub fn guesses() -> bool {
     DEBUG_GUESSES.get()
+}
+
+/// `multimaster.max_catchup_delay` in microseconds.
+pub fn max_catchup_delay_us() -> u64 {
+    u64::from(MAX_CATCHUP_DELAY.get().unsigned_abs()) * 1000
 }

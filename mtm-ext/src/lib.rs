@@ -76,6 +76,7 @@ const CALLBACKS: pg::callbacks::Callbacks = pg::callbacks::Callbacks {
     part_ended: hook::row_locks::part_ended,
     rows_released: hook::row_locks::ended,
     locks_released: hook::commit::locks_released,
+    all_released: hook::catchup_delay::wait,
     advisory_released: hook::advisory::released,
     advisory_locks_early: hook::advisory::lock_early,
     advisory_unlocked: hook::advisory::wake_waiting,

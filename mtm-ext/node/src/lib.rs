@@ -12,6 +12,7 @@ pub mod comparison;
 mod conflict;
 pub mod definitions;
 mod entry;
+pub mod flow_control;
 pub mod group;
 pub mod identity;
 pub mod lock_manager;

@@ -16,6 +16,7 @@
 //! | `N` | the answer to that | the gid, the application's name |
 //! | `U` | a commit whose client waits for no other node (from protocol 3 on) | the gid |
 //! | `F` | which referee the sender has (from protocol 3 on) | 8 bytes |
+//! | `D` | the sender catches up: delay commits (from protocol 3 on) | microseconds (8 bytes) |
 //! | `W` | to a transaction's origin: it waits for a lock here | the gid, microseconds (8 bytes) |
 
 use crate::advisory::AdvisoryMessage;
@@ -38,6 +39,7 @@ const UNAWAITED: u8 = b'U';
 const WHOSE: u8 = b'Q';
 const APPLICATION: u8 = b'N';
 const REFEREE: u8 = b'F';
+const DELAY: u8 = b'D';
 
 /// A message from one node to another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,6 +70,8 @@ pub enum Wire<'a> {
     Application(Gid, &'a str),
     /// A number that names the sender's referee; 0 if it knows none.
     Referee(u64),
+    /// The sender catches up only if commits are delayed by so many microseconds ([`crate::flow_control`]).
+    Delay(u64),
 }
 
 impl<'a> Wire<'a> {
@@ -123,6 +127,10 @@ impl<'a> Wire<'a> {
                 out.push(REFEREE);
                 Writer::new(out).u64(*name);
             }
+            Self::Delay(us) => {
+                out.push(DELAY);
+                Writer::new(out).u64(*us);
+            }
             Self::Whose(gid) => {
                 out.push(WHOSE);
                 gid.encode(&mut Writer::new(out));
@@ -173,11 +181,11 @@ impl<'a> Wire<'a> {
                 r.finish()?;
                 Self::LockWait(gid, us)
             }
-            REFEREE => {
+            REFEREE | DELAY => {
                 let mut r = Reader::new(rest);
-                let name = r.u64()?;
+                let number = r.u64()?;
                 r.finish()?;
-                Self::Referee(name)
+                if channel == REFEREE { Self::Referee(number) } else { Self::Delay(number) }
             }
             ROW_LOCK => Self::RowLock(LockMessage::decode(rest)?),
             ADVISORY => Self::Advisory(AdvisoryMessage::decode(rest)?),
@@ -279,7 +287,8 @@ mod tests {
             9 if num.0 % 3 == 0 => Wire::Whose(gid),
             9 if num.0 % 3 == 1 => Wire::Unawaited(gid),
             9 => Wire::Application(gid, &parts.texts.0),
-            10 if num.0 % 2 == 0 => Wire::Referee(gid.xid.0),
+            10 if num.0 % 3 == 0 => Wire::Referee(gid.xid.0),
+            10 if num.0 % 3 == 1 => Wire::Delay(gid.xid.0),
             10 => Wire::Alive(Lsn(gid.xid.0), Instant(num.0)),
             11 => Wire::Generation(generations::Message::Released(num)),
             12 => Wire::LockWait(gid, num.0),
@@ -373,7 +382,7 @@ mod tests {
         }
 
         #[test]
-        fn what_reads_encodes_to_the_same_bytes(bytes: Vec<u8>, channel in "[GPRLHWKAQNU]") {
+        fn what_reads_encodes_to_the_same_bytes(bytes: Vec<u8>, channel in "[GPRLHWKAQNUFD]") {
             let sent = [channel.as_bytes(), &bytes].concat();
             for sent in [sent, bytes] {
                 if let Ok(message) = Wire::decode(&sent) {
@@ -410,8 +419,10 @@ mod tests {
             first(Wire::Whose(gid)),
             first(Wire::Application(gid, "psql")),
             first(Wire::Unawaited(gid)),
+            first(Wire::Referee(5)),
+            first(Wire::Delay(6)),
         ];
-        assert_eq!(all, *b"GPRLHWKAQNU");
+        assert_eq!(all, *b"GPRLHWKAQNUFD");
         assert!(Wire::decode(b"").is_err() && Wire::decode(b"x").is_err());
     }
 

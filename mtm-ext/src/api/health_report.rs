@@ -2,6 +2,7 @@
 //! judges itself (`mtm.node_health()`), and the one that is asked adds who does not answer.
 
 use super::checking::continuous;
+use crate::hook::catchup_delay;
 use crate::pg::connecting::{Opening, Progress};
 use crate::pg::encoding::{SqlText, readable};
 use crate::pg::spi::Spi;
@@ -362,6 +363,11 @@ fn own_problems() -> Vec<Problem> {
             "it is being drained".to_owned(),
             "SELECT mtm.resume() takes clients again.",
         );
+    }
+    if let Some((node, us)) = catchup_delay::asked() {
+        let ms = us.div_ceil(1000);
+        let what = format!("commits are delayed by {ms} ms so that node {node} can catch up");
+        say(Level::Warning, what, catchup_delay::ADVICE);
     }
     let referee = health::about_referee();
     if !referee.is_empty() && status == NodeStatus::Online {

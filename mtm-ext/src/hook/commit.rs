@@ -7,8 +7,7 @@
 use super::commit_errors::{
     Cause, list, raise_rolled_back, raise_unknown, refuse_unless_online, refuse_without_room,
 };
-use super::commit_timeout;
-use super::group_commit;
+use super::{catchup_delay, commit_timeout, group_commit};
 use crate::counters::{End, Phase};
 use crate::pg::encoding::warn_without_error;
 use crate::pg::shmem::{self, Backend, Follower, RefusalCopy};
@@ -147,6 +146,7 @@ pub fn prepared() {
 pub fn committed() {
     walwake::restore();
     prepared_by_crash::transaction_ended();
+    let bytes = group_record::bytes();
     let gid = if let Some(gid) = group_commit::take_committed() {
         ANNOUNCED.set(Some(gid));
         gid
@@ -166,6 +166,7 @@ pub fn committed() {
         gid
     };
     shmem::counters().ended(End::Committed);
+    catchup_delay::charge(bytes);
     if guc::WAIT_PEER_COMMITS.get() {
         AWAITED.set(Some(gid));
     }
@@ -261,6 +262,8 @@ pub(super) fn done(gid: Gid) {
     if ANNOUNCED.take().is_some() {
         free_mine();
     }
+    catchup_delay::charge(0);
+    catchup_delay::wait();
 }
 
 pub(super) fn free_mine() {

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod advisory;
+pub mod catchup_delay;
 pub mod commit;
 pub mod commit_errors;
 mod commit_timeout;

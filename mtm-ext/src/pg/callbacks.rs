@@ -93,6 +93,8 @@ pub struct Callbacks {
     pub rows_released: fn(),
     /// Others see what is committed.
     pub locks_released: fn(),
+    /// A transaction is committed, and no node has a lock for it any more.
+    pub all_released: fn(),
     /// The transaction has released its advisory locks, and ended for all nodes.
     pub advisory_released: fn(),
     /// The server's own function takes one, where ours is not there yet.

@@ -181,6 +181,9 @@ extern "C-unwind" fn locks_released(is_commit: bool, is_top_level: bool) {
         write_locks::transaction_ended();
         ddl::lock_holders::locks_released();
         (callbacks().advisory_released)();
+        if is_commit {
+            (callbacks().all_released)();
+        }
     } else {
         (callbacks().advisory_unlocked)();
     }

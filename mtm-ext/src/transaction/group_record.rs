@@ -90,11 +90,16 @@ fn has_slot_of_others(decodes: impl Fn(pg_sys::Oid) -> bool) -> bool {
     }
 }
 
-/// Whether the running transaction has written little.
-pub fn is_small() -> bool {
-    let ((records, images, bytes), before) = (written(), BEFORE.get());
+/// What the running transaction has written, without images of pages.
+pub fn bytes() -> u64 {
+    let ((_, images, bytes), before) = (written(), BEFORE.get());
     let images = u64::try_from(images - before.1).unwrap_or(0) * u64::from(pg_sys::BLCKSZ);
-    records - before.0 <= RECORDS && (bytes - before.2).saturating_sub(images) <= BYTES
+    (bytes - before.2).saturating_sub(images)
+}
+
+/// Whether that is little.
+pub fn is_small() -> bool {
+    written().0 - BEFORE.get().0 <= RECORDS && bytes() <= BYTES
 }
 
 /// Commits the running transaction and those of other processes, `durably` or with the next flush: all of them or none.

@@ -48,6 +48,7 @@ struct Campaigner {
     /// Those whose release prefers present members.
     prefer_members: NodeSet,
     caught_up: bool,
+    flow_control: FlowControl,
     /// What the machine was told; an earlier campaigner may have told it something else.
     withdrawn: Option<bool>,
     housekeeping: Instant,
@@ -84,6 +85,7 @@ pub fn run() {
         open: NodeSet::EMPTY,
         prefer_members: NodeSet::EMPTY,
         caught_up: false,
+        flow_control: FlowControl::default(),
         withdrawn: None,
         housekeeping: now,
         checkpoint: now.plus_us(CHECKPOINT_US),
@@ -308,9 +310,12 @@ impl Campaigner {
             end != 0 && end.saturating_sub(state.received_lsn.load(Ordering::Acquire)) <= NEAR
         };
         let replays = |donor: NodeId| shmem::peer(donor).replaying.load(Ordering::Acquire) != 0;
-        let caught_up = status == StatusInGeneration::Dead
-            && donor.is_some_and(replays)
-            && cluster::connected().without(self.me).iter().all(|peer| near(&peer));
+        let donor = donor.filter(|donor| status == StatusInGeneration::Dead && replays(*donor));
+        let caught_up =
+            donor.is_some() && cluster::connected().without(self.me).iter().all(|peer| near(&peer));
+        // Nobody waits for a node that would stay out anyway.
+        let returns_by = donor.filter(|_| !health::is_unfit());
+        self.flow_control.turn(returns_by.map(|donor| (donor, near(&donor))));
         if caught_up != self.caught_up {
             self.caught_up = caught_up;
             machine::generation(Generation::CaughtUp(caught_up));

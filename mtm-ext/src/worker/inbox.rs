@@ -1,7 +1,7 @@
 //! Incoming messages: what a peer's sender delivers, in the backend that serves its connection.
 
 use super::finish_prepared;
-use crate::hook::{advisory, row_locks};
+use crate::hook::{advisory, catchup_delay, row_locks};
 use crate::pg::shmem::{self, RefusalCopy};
 use crate::pg::{bgworker, pipe, proc, walwake};
 use crate::{identity, machine};
@@ -192,6 +192,7 @@ pub fn take(from: NodeId, message: &Wire<'_>) {
             waits.into_iter().for_each(proc::wake);
         }
         Wire::Referee(name) => shmem::peer(from).referee.store(*name, Ordering::Release),
+        Wire::Delay(us) => catchup_delay::take_request(from, *us),
         Wire::Whose(gid) => {
             let application = shmem::node(|state| state.recent.application_of(*gid));
             let mut bytes = Vec::new();

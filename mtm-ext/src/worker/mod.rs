@@ -8,6 +8,7 @@ pub mod configuration;
 mod conflict;
 mod divergence;
 mod finish_prepared;
+mod flow_control;
 mod health;
 mod inbox;
 mod lost_streams;

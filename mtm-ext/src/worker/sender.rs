@@ -259,6 +259,12 @@ fn pump(node: NodeId, link: &mut Link, set: &WaitSet) -> Result<(), ConnError> {
             Wire::Referee(header.referee.load(Ordering::Acquire)).encode(&mut message);
             link.outgoing.push(&message);
         }
+        let delay_us = header.wanted_delay_us.load(Ordering::Acquire);
+        if delay_us != 0 && identity::of_protocol(Protocol::THIRD).contains(node) {
+            message.clear();
+            Wire::Delay(delay_us).encode(&mut message);
+            link.outgoing.push(&message);
+        }
     }
     let ring = shmem::ring(node);
     // What the connection does not take stays in the ring, which is bounded.

@@ -37,6 +37,8 @@ pub const LONG: &[&str] = &[
     "addresses::names_nobody_can_look_up",
     "backups::dumped_and_loaded",
     "balancing::behind_pgbouncer",
+    "catching_up::what_was_missed_waits_on_the_donor",
+    "catching_up::who_is_included_keeps_its_stream",
     "changed_names::values_that_cannot_be_written",
     "checking::same_after_a_node_came_back",
     "commit_retries::nor_one_that_returns_slowly",

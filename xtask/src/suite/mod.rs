@@ -18,6 +18,7 @@ mod balancing;
 mod beside;
 mod callers;
 mod catalogs;
+mod catching_up;
 mod causes;
 mod changed_names;
 mod checking;
@@ -358,6 +359,7 @@ const GROUPS: &[&[Check]] = &[
     log_messages::CHECKS,
     callers::CHECKS,
     returning::CHECKS,
+    catching_up::CHECKS,
     peers::CHECKS,
     failover::CHECKS,
     commit_retries::CHECKS,

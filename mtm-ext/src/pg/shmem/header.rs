@@ -42,6 +42,10 @@ pub struct Peer {
     pub unheard: AtomicU32,
     /// End of its flushed log as it said last.
     pub log_end: AtomicU64,
+    /// By how long it has asked last that commits are delayed, in us.
+    pub delay_us: AtomicU64,
+    /// When that was; monotonic us, 0 if never.
+    pub delay_asked_us: AtomicU64,
     /// 1 while our receiver reads every origin's commits from it.
     pub replaying: AtomicU32,
     /// Our receiver of its stream.
@@ -158,6 +162,8 @@ pub struct Header {
     pub replay_begun_us: AtomicU64,
     /// Where in that node's log it began.
     pub replay_begun_lsn: AtomicU64,
+    /// By how long this node asks the members to delay their commits, so that it catches up; in us.
+    pub wanted_delay_us: AtomicU64,
     /// 1 once the machine has its state: unfinished work from before the start is known.
     pub started: AtomicU32,
     /// Node whose log is replayed here, 0 if none: see `replay_generation`.

@@ -1,0 +1,143 @@
+//! A node that replays more slowly than the members write. On many cores that is the rule; here an index makes it so.
+
+use super::arena::Arena;
+use super::checks;
+use super::failing::admin;
+use super::failover::{BACK_WITHIN, all_is_well, all_online, go_on_without};
+use super::load::{Plan, under_load};
+use crate::cluster::Kind;
+use crate::process::own_memory;
+use crate::wait::until;
+use anyhow::{Context, Result, ensure};
+use std::time::{Duration, Instant};
+
+checks!("catching_up":
+    who_replays_slowly_gains_on_the_writers,
+    who_is_included_keeps_its_stream,
+    what_was_missed_waits_on_the_donor,
+);
+
+/// Says how long the index takes. A custom setting would travel with the rows.
+const PAUSE: &str = "vacuum_cost_delay";
+/// 4 kB of log, in a table without a key: one process replays that.
+const WIDE: &str = "INSERT INTO up_wide VALUES (repeat('x', 1900)), (repeat('y', 1900))";
+
+fn configure(a: &Arena, id: usize, name: &str, value: &str) -> Result<()> {
+    a.cluster.node(id)?.configure(&[(name.to_owned(), value.to_owned())])
+}
+
+/// Kills node 3 and does `work`, which starts it again. Until that is done it takes `ms` for each row of `table`.
+fn slowly<R>(a: &Arena, table: &str, ms: u32, work: impl FnOnce() -> Result<R>) -> Result<R> {
+    a.run(
+        1,
+        &format!(
+            "CREATE TABLE IF NOT EXISTS up_wide(filling text);
+             CREATE TABLE {table}(id int PRIMARY KEY, filling text);
+             CREATE FUNCTION {table}(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+               PERFORM pg_sleep_for(current_setting('{PAUSE}')::interval); RETURN id; END $$;
+             CREATE INDEX ON {table} ({table}(id))"
+        ),
+    )?;
+    a.cluster.node(3)?.kill()?;
+    configure(a, 3, PAUSE, &ms.to_string())?;
+    go_on_without(a, 3)?;
+    let result = work();
+    configure(a, 3, PAUSE, "0")?;
+    admin(a, 3)?.run("SELECT pg_reload_conf()")?;
+    let result = result?;
+    all_is_well(a, table)?;
+    Ok(result)
+}
+
+/// So many transactions that are large enough to be replayed in parallel.
+fn commit_for_workers(a: &Arena, table: &str, n: u32) -> Result<()> {
+    a.on(1)?.patience(BACK_WITHIN).run(&format!(
+        "DO $$ BEGIN FOR id IN 1..{n} LOOP
+           INSERT INTO {table} VALUES (id, repeat('x', 1500)); COMMIT; END LOOP; END $$"
+    ))?;
+    Ok(())
+}
+
+fn who_replays_slowly_gains_on_the_writers(a: &Arena) -> Result<()> {
+    const DELAYS: &str =
+        "SELECT count(*) FROM mtm.node_health() WHERE problem ~ 'so that node 3 can catch up'";
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    for id in a.ids() {
+        configure(a, id, "multimaster.max_catchup_delay", "200ms")?;
+        a.run(id, "SELECT pg_reload_conf()")?;
+    }
+    let plan = Plan { before: WIDE, clients: 1, ..Plan::new("up_gains", &[1, 2]) };
+    let (report, ()) = slowly(a, "up_gains", 20, || {
+        under_load(a, &plan, |load| {
+            load.goes_on(&[1, 2], 300, BACK_WITHIN)?;
+            a.cluster.node(3)?.start()?;
+            for id in [1, 2] {
+                until(&format!("node {id} delays its commits"), BACK_WITHIN, || {
+                    Ok((a.ask(id, DELAYS)? == "1").then_some(()))
+                })?;
+            }
+            let (three, mut seen) = (admin(a, 3)?, Vec::<(Instant, u64)>::new());
+            until("node 3 lacks less than 2 s before", BACK_WITHIN, || {
+                let left: u64 = three.one("SELECT bytes_to_go FROM mtm.recovery")?.parse()?;
+                let before = seen.iter().rfind(|(at, _)| at.elapsed() > Duration::from_secs(2));
+                let gains = before.is_some_and(|(_, before)| left < *before);
+                seen.push((Instant::now(), left));
+                Ok(gains.then_some(()))
+            })?;
+            load.goes_on(&[1, 2], 5, BACK_WITHIN)
+        })
+    })?;
+    report.witness.check(a, "up_gains")?;
+    for id in a.ids() {
+        configure(a, id, "multimaster.max_catchup_delay", "20ms")?;
+        a.run(id, "SELECT pg_reload_conf()")?;
+    }
+    a.expect(DELAYS, "0")
+}
+
+/// Its donor is in the new generation first. A new stream would read old log again while all commits wait.
+fn who_is_included_keeps_its_stream(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let donors = [a.cluster.node(1)?, a.cluster.node(2)?];
+    let from = donors.map(|donor| std::fs::metadata(&donor.log).map_or(0, |log| log.len()));
+    slowly(a, "up_keeps", 50, || {
+        commit_for_workers(a, "up_keeps", 200)?;
+        a.cluster.node(3)?.start()?;
+        all_online(a)
+    })?;
+    let begun = "START_REPLICATION SLOT \"mtm_slot_3\"";
+    let mut streams = 0;
+    for (donor, from) in donors.into_iter().zip(from) {
+        let log = std::fs::read(&donor.log)?;
+        let text = String::from_utf8_lossy(&log[usize::try_from(from)?..]);
+        let is_replay = |line: &&str| line.contains(begun) && line.contains("'recovery'");
+        let pids = text.lines().filter(is_replay).filter_map(|line| line.split(['[', ']']).nth(1));
+        streams += pids.collect::<std::collections::BTreeSet<_>>().len();
+    }
+    ensure!(streams == 1, "node 3 has replayed from {streams} streams");
+    Ok(())
+}
+
+/// While workers are busy, the receiver takes no more of the stream than it has room for.
+fn what_was_missed_waits_on_the_donor(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let most = slowly(a, "up_waits", 20, || {
+        commit_for_workers(a, "up_waits", 2_000)?;
+        a.run(1, "INSERT INTO up_wide SELECT repeat('x', 1900) FROM generate_series(1, 40000)")?;
+        a.cluster.node(3)?.start()?;
+        let (three, mut most) = (admin(a, 3)?, 0);
+        until("node 3 has replayed some", BACK_WITHIN, || {
+            let pid = three.one("SELECT receiver_pid FROM mtm.recovery")?.parse()?;
+            most = most.max(own_memory(pid).context("no receiver")?);
+            Ok((three.one("SELECT count(*) > 600 FROM up_waits")? == "t").then_some(most))
+        })
+    })?;
+    ensure!(most < 32 << 20, "the receiver has taken {} MB", most >> 20);
+    a.run(1, "TRUNCATE up_wide").map(drop)
+}

@@ -45,19 +45,7 @@ fn alter_sequences() -> bool {
 
 /// Gives every node its share of every sequence, behind what any has used. Returns how far that was.
 pub fn share_anew() -> Floors {
-    let start = proc::now();
-    let altered = loop {
-        match alter_all() {
-            // Somebody's transaction has taken a value. Nobody else must wait for it as well.
-            Err((_, ConnError::Server { sqlstate, .. }))
-                if sqlstate == LOCKED && proc::now().since(start) < WITHIN_US =>
-            {
-                proc::wait(None, Some(PAUSE_US));
-                proc::check_interrupts();
-            }
-            altered => break altered,
-        }
-    };
+    let altered = at_a_standstill(shmem::header().configured_nodes(), WITHIN_US, alter_all);
     altered.unwrap_or_else(|(node, error)| {
         let hint = match &error {
             ConnError::Server { sqlstate, .. } if sqlstate == LOCKED => {
@@ -86,25 +74,93 @@ const LOCKED: &str = "55P03";
 /// How long to try, and how long to let others go on in between, in microseconds.
 const WITHIN_US: u64 = 60_000_000;
 const PAUSE_US: u64 = 500_000;
+/// How long writers are kept waiting in one attempt: twice as long as transactions with sequences were seen to take, within
+/// these bounds.
+const LEAST_US: u64 = 500_000;
+const MOST_US: u64 = 10_000_000;
+/// How often to look whether these have ended.
+const LOOK_US: u64 = 20_000;
 
 type Failure = (NodeId, ConnError);
 type Conns = Vec<(NodeId, Conn)>;
 
+/// Does `work`, which locks all sequences, in a transaction on each of `nodes`; again while it meets a lock, `within_us`.
+fn at_a_standstill<R>(
+    nodes: NodeSet,
+    within_us: u64,
+    work: impl Fn(&mut Conns) -> Result<R, Failure>,
+) -> Result<R, Failure> {
+    let (start, mut limit_us) = (proc::now(), LEAST_US);
+    let mut attempt = || {
+        let mut conns = connect_each(nodes)?;
+        limit_us = limit_us.max(2 * await_users(&mut conns)?);
+        begin(&mut conns, limit_us)?;
+        work(&mut conns)
+    };
+    loop {
+        match attempt() {
+            Err((_, ConnError::Server { sqlstate, .. }))
+                if sqlstate == LOCKED && proc::now().since(start) < within_us =>
+            {
+                proc::wait(None, Some(PAUSE_US));
+                proc::check_interrupts();
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Waits for the transactions that have taken values, and keeps nobody waiting: one that stays open shall stop no writer.
+/// Returns how long that took.
+fn await_users(conns: &mut Conns) -> Result<u64, Failure> {
+    const USERS: &str = "SELECT COALESCE(pg_catalog.array_agg(DISTINCT virtualtransaction), '{}'), pg_catalog.min(pid) \
+         FROM pg_catalog.pg_locks JOIN pg_catalog.pg_class AS c ON c.oid = relation \
+         JOIN pg_catalog.pg_database AS d ON d.oid = database AND datname = pg_catalog.current_database() \
+         WHERE relkind = 'S' AND relpersistence <> 't' AND granted AND mode <> 'AccessShareLock' \
+           AND ($1 = '' OR virtualtransaction = ANY (NULLIF($1, '')::pg_catalog.text[]))";
+    const NOBODY: &str = "{}";
+    let began = proc::now();
+    let mut users = vec![String::new(); conns.len()];
+    loop {
+        let mut busy = None;
+        for ((node, conn), users) in
+            conns.iter_mut().zip(&mut users).filter(|(_, of)| *of != NOBODY)
+        {
+            let rows = conn.query(USERS, &[users]).map_err(|error| (*node, error))?;
+            let mut row = rows.into_iter().flatten();
+            *users = row.next().flatten().unwrap_or_else(|| NOBODY.to_owned());
+            busy = busy.or((users != NOBODY).then_some((*node, row.next().flatten())));
+        }
+        let waited_us = proc::now().since(began);
+        let Some((node, pid)) = busy else { return Ok(waited_us.min(MOST_US / 2)) };
+        if waited_us > MOST_US / 2 {
+            let who = pid.map_or_else(
+                || "a prepared transaction".to_owned(),
+                |pid| format!("process {pid}"),
+            );
+            let (sqlstate, message) =
+                (LOCKED.to_owned(), format!("{who} uses a sequence and does not end"));
+            let (detail, hint) = Default::default();
+            return Err((node, ConnError::Server { sqlstate, message, detail, hint }));
+        }
+        proc::wait(None, Some(LOOK_US));
+        proc::check_interrupts();
+    }
+}
+
 /// All sequences of all nodes stand still from the first to the last of these steps.
-fn alter_all() -> Result<Floors, Failure> {
+fn alter_all(conns: &mut Conns) -> Result<Floors, Failure> {
     // A sequence that is being created is seen by nobody else, and has its old share. Its row here shows that.
     const AWAIT_NEW: &str = "LOCK mtm.sequence_definitions IN SHARE ROW EXCLUSIVE MODE";
-    let mut conns = connect_each(shmem::header().configured_nodes())?;
-    begin(&mut conns)?;
-    for (node, conn) in &mut conns {
+    for (node, conn) in &mut *conns {
         conn.query(AWAIT_NEW, &[]).map_err(|error| (*node, error))?;
     }
-    let floors = Floors::of(&mut conns)?;
-    for (node, conn) in &mut conns {
+    let floors = Floors::of(conns)?;
+    for (node, conn) in &mut *conns {
         floors.adjust(conn).map_err(|error| (*node, error))?;
     }
-    commit(&mut conns)?;
-    for (node, conn) in &mut conns {
+    commit(conns)?;
+    for (node, conn) in &mut *conns {
         match conn.query("SELECT mtm.note_told()", &[]) {
             // Its functions are older than its library.
             Err(ConnError::Server { sqlstate, .. }) if sqlstate == "42883" => {}
@@ -136,13 +192,14 @@ fn note_told() {
 /// # Errors
 /// With the node that failed.
 pub fn catch_up(me: NodeId, nodes: NodeSet) -> Result<(), Failure> {
-    let mut conns = connect_each(nodes)?;
-    begin(&mut conns)?;
-    let floors = Floors::of(&mut conns)?;
-    for (_, conn) in conns.iter_mut().filter(|(node, _)| *node == me) {
-        floors.adjust(conn).map_err(|error| (me, error))?;
-    }
-    commit(&mut conns)
+    // What a node that leaves has in doubt keeps its locks.
+    at_a_standstill(nodes, MOST_US / 2, |conns| {
+        let floors = Floors::of(conns)?;
+        for (_, conn) in conns.iter_mut().filter(|(node, _)| *node == me) {
+            floors.adjust(conn).map_err(|error| (me, error))?;
+        }
+        commit(conns)
+    })
 }
 
 /// Lets the sequences of servers that are to be one cluster go on behind what any of them has used: what keeps
@@ -171,11 +228,12 @@ fn connect_each(nodes: NodeSet) -> Result<Conns, Failure> {
     nodes.iter().map(connect).collect()
 }
 
-fn begin(conns: &mut Conns) -> Result<(), Failure> {
+fn begin(conns: &mut Conns, limit_us: u64) -> Result<(), Failure> {
+    let settings =
+        format!("SET client_min_messages = error; SET lock_timeout = {}", limit_us / 1000);
     for (node, conn) in conns {
         let at = |error| (*node, error);
-        conn.query("SET client_min_messages = error; SET lock_timeout = '500ms'", &[])
-            .map_err(at)?;
+        conn.query(&settings, &[]).map_err(at)?;
         conn.query("BEGIN", &[]).map_err(at)?;
     }
     Ok(())
@@ -196,8 +254,12 @@ impl Floors {
     /// The sequences of each node stand still until its transaction ends.
     fn of(conns: &mut Conns) -> Result<Self, Failure> {
         let mut floors: BTreeMap<String, (i64, i64)> = BTreeMap::new();
+        // All at once: writers wait until the last node is done.
+        for (node, conn) in &mut *conns {
+            conn.send(FLOORS).map_err(|error| (*node, error))?;
+        }
         for (node, conn) in conns {
-            note(conn.query(FLOORS, &[]).map_err(|error| (*node, error))?, &mut floors);
+            note(conn.rows().map_err(|error| (*node, error))?, &mut floors);
         }
         Ok(Self::new(&floors))
     }

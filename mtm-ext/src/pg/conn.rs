@@ -599,6 +599,14 @@ impl Conn {
     /// When the connection breaks or the server refuses.
     pub fn query(&mut self, sql: &str, params: &[&str]) -> Result<Rows, ConnError> {
         self.send_with(sql, params)?;
+        self.rows()
+    }
+
+    /// Waits for the answer to what was sent.
+    ///
+    /// # Errors
+    /// As [`Self::query`].
+    pub fn rows(&mut self) -> Result<Rows, ConnError> {
         let mut rows = Vec::new();
         let mut failure = None;
         while let Some(result) = self.next_result()? {

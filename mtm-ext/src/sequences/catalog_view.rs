@@ -16,7 +16,7 @@ use pgrx::pg_sys::{self, NodeTag};
 use std::ffi::CString;
 
 /// OID of `pg_sequence`.
-pub(super) const CATALOG: u32 = 2224;
+const CATALOG: u32 = 2224;
 
 /// The catalog's columns in their order. A record counts while the catalog holds a share of it, be it
 /// a part of the values or a place in a short cycle: somebody without our hooks may have altered the

@@ -25,6 +25,8 @@ checks!("shares":
     monotonic_after_many_on_one_node,
     alter_sequences_mends_positions,
     alter_sequences_under_load,
+    alter_sequences_beside_slow_transactions,
+    alter_sequences_stops_nobody_for_an_open_one,
 );
 
 /// Draws `n` values on a node; none may be there already.
@@ -349,6 +351,39 @@ fn alter_sequences_under_load(a: &Arena) -> Result<()> {
     })?;
     ensure!(report.witness.refused() == 0, "{:?}", report.witness);
     a.same("SELECT (SELECT sum(id) FROM h_orders), (SELECT sum(id) FROM h_items)").map(drop)
+}
+
+/// Workers of a queue: one of them is always at the beginning of its job.
+fn alter_sequences_beside_slow_transactions(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE h_jobs(id int PRIMARY KEY); CREATE SEQUENCE h_job")?;
+    let before = "SELECT nextval('h_job'), pg_sleep(1.2 + $ / 10.0)";
+    let plan = Plan { before, clients: 6, ..Plan::new("h_jobs", &[2]) };
+    let (report, _) = under_load(a, &plan, |load| {
+        load.goes_on(&[2], 6, GO_ON_WITHIN)?;
+        Ok(a.on(1)?.patience(2 * GO_ON_WITHIN).run("SELECT mtm.alter_sequences()")?)
+    })?;
+    ensure!(report.witness.refused() == 0, "{:?}", report.witness);
+    Ok(())
+}
+
+fn alter_sequences_stops_nobody_for_an_open_one(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE h_beside(id serial PRIMARY KEY)")?;
+    let (open, caller, writer) = (a.on(3)?, a.on(2)?.patience(GO_ON_WITHIN), a.on(1)?);
+    open.run("BEGIN; SELECT nextval('h_beside_id_seq')")?;
+    let stands_still = "SELECT count(*) FROM pg_locks WHERE mode = 'ShareRowExclusiveLock'";
+    let (altered, wrote) = Arena::both(
+        move || caller.run("SELECT mtm.alter_sequences()"),
+        move || {
+            let wrote = (0..300).try_for_each(|_| {
+                writer.run("INSERT INTO h_beside DEFAULT VALUES")?;
+                ensure!(writer.one(stands_still)? == "0", "it has locked something meanwhile");
+                Ok(())
+            });
+            open.run("COMMIT").map_err(Into::into).and(wrote)
+        },
+    );
+    altered?;
+    wrote
 }
 
 /// That node has come farther than the others know.

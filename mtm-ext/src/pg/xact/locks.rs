@@ -188,8 +188,20 @@ fn each_held_lock(each: impl FnMut(&pg_sys::LOCKTAG, i32)) {
     each_lock_of(proc::my_procno(), each);
 }
 
-/// The same of the process in this slot. The server's own way to ask reads the whole table, however empty that is.
+/// Whether somebody waits for a lock that this process has, too.
+pub fn is_waited_for() -> bool {
+    let mut found = false;
+    each_whole_lock_of(proc::my_procno(), |lock, modes| found |= modes != 0 && lock.waitMask != 0);
+    found
+}
+
+/// As [`each_held_lock`], of the process in this slot.
 fn each_lock_of(at: ProcNo, mut each: impl FnMut(&pg_sys::LOCKTAG, i32)) {
+    each_whole_lock_of(at, |lock, modes| each(&lock.tag, modes));
+}
+
+/// The server's own way to ask reads the whole table, however empty that is.
+fn each_whole_lock_of(at: ProcNo, mut each: impl FnMut(&pg_sys::LOCK, i32)) {
     if proc::pid_of(at) == 0 {
         return;
     }
@@ -205,8 +217,7 @@ fn each_lock_of(at: ProcNo, mut each: impl FnMut(&pg_sys::LOCKTAG, i32)) {
                 continue;
             }
             in_partition(partition, || {
-                entries(head, OF_PROCESS)
-                    .for_each(|held| each(&(*held.tag.myLock).tag, held.holdMask));
+                entries(head, OF_PROCESS).for_each(|held| each(&*held.tag.myLock, held.holdMask));
             });
         }
     }
@@ -215,7 +226,7 @@ fn each_lock_of(at: ProcNo, mut each: impl FnMut(&pg_sys::LOCKTAG, i32)) {
 /// The pids of those who have or want a lock that has no fast path, each with the modes that it has; 0 is a prepared
 /// transaction. `None` if there may be none but such.
 pub fn users_of(tag: &pg_sys::LOCKTAG) -> Option<Vec<(i32, i32)>> {
-    // SAFETY: as in `each_lock_of`; the lists of unused slots are empty. A lock's own list is guarded likewise.
+    // SAFETY: as in `each_whole_lock_of`; the lists of unused slots are empty. A lock's own list is guarded likewise.
     // The count is of all requests, also of those that are granted.
     unsafe {
         if pg_sys::LockWaiterCount(tag) == 0 {

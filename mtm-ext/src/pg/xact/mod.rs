@@ -17,9 +17,9 @@ pub use gate::{close_gate, pass_gate, pass_gate_of_roles};
 pub use lock_table::{await_lock_places, say_lock_table_is_full, transfer_fast_path_locks};
 pub use locks::{
     entries_of, exclusively_locked_relations, has_row_lock, holds_advisory_locks, is_same_lock,
-    is_trying_a_row, lock_again, lock_definitions_again, objects_locked_by, rewrites_catalogs,
-    row_locked_relations, row_locked_tables, row_shared_relations, times_row_locked,
-    try_lock_for_reading, users_of,
+    is_trying_a_row, is_waited_for, lock_again, lock_definitions_again, objects_locked_by,
+    rewrites_catalogs, row_locked_relations, row_locked_tables, row_shared_relations,
+    times_row_locked, try_lock_for_reading, users_of,
 };
 pub use process::{
     READER, application_name, is_application, is_applying, is_autovacuum, is_ordinary_process,

@@ -235,6 +235,8 @@ impl Tracer {
                 RowMessage::Ddl(bytes) if crate::replica_mode::decode(bytes).is_some() => {}
                 RowMessage::Ddl(bytes) if relations::fate(bytes) == Some(Fate::Truncated) => {}
                 RowMessage::Ddl(bytes) if moves_a_sequence_on(bytes) => {}
+                // The farthest one counts, whenever it comes.
+                RowMessage::Ddl(bytes) if crate::subscriptions::is_progress(bytes) => {}
                 RowMessage::Ddl(_) => footprint.touch_everything(),
                 RowMessage::Subxact(_) => {}
                 // What it does to a user's transaction, and to the rows of that, is not among its rows.
@@ -579,6 +581,13 @@ mod tests {
         for other in [saying(set), saying(floor(true)), of(&restart)] {
             assert!(drawn.conflicts_with(&other));
         }
+    }
+
+    #[test]
+    fn a_subscriptions_progress_touches_nothing() {
+        let mut out = Vec::new();
+        RowWriter::new(&mut out).ddl(&crate::subscriptions::encode(&[]));
+        assert_eq!(of(&out), Footprint::new());
     }
 
     #[test]

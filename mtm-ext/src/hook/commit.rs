@@ -262,8 +262,7 @@ pub(super) fn done(gid: Gid) {
     if ANNOUNCED.take().is_some() {
         free_mine();
     }
-    catchup_delay::charge(0);
-    catchup_delay::wait();
+    catchup_delay::charge(group_record::bytes());
 }
 
 pub(super) fn free_mine() {

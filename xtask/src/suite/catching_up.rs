@@ -26,6 +26,14 @@ fn configure(a: &Arena, id: usize, name: &str, value: &str) -> Result<()> {
     a.cluster.node(id)?.configure(&[(name.to_owned(), value.to_owned())])
 }
 
+fn set_longest_delay(a: &Arena, to: &str) -> Result<()> {
+    for id in a.ids() {
+        configure(a, id, "multimaster.max_catchup_delay", to)?;
+        admin(a, id)?.run("SELECT pg_reload_conf()")?;
+    }
+    Ok(())
+}
+
 /// Kills node 3 and does `work`, which starts it again. Until that is done it takes `ms` for each row of `table`.
 fn slowly<R>(a: &Arena, table: &str, ms: u32, work: impl FnOnce() -> Result<R>) -> Result<R> {
     a.run(
@@ -64,12 +72,9 @@ fn who_replays_slowly_gains_on_the_writers(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
-    for id in a.ids() {
-        configure(a, id, "multimaster.max_catchup_delay", "200ms")?;
-        a.run(id, "SELECT pg_reload_conf()")?;
-    }
+    set_longest_delay(a, "500ms")?;
     let plan = Plan { before: WIDE, clients: 1, ..Plan::new("up_gains", &[1, 2]) };
-    let (report, ()) = slowly(a, "up_gains", 20, || {
+    let gains = slowly(a, "up_gains", 40, || {
         under_load(a, &plan, |load| {
             load.goes_on(&[1, 2], 300, BACK_WITHIN)?;
             a.cluster.node(3)?.start()?;
@@ -88,12 +93,9 @@ fn who_replays_slowly_gains_on_the_writers(a: &Arena) -> Result<()> {
             })?;
             load.goes_on(&[1, 2], 5, BACK_WITHIN)
         })
-    })?;
-    report.witness.check(a, "up_gains")?;
-    for id in a.ids() {
-        configure(a, id, "multimaster.max_catchup_delay", "20ms")?;
-        a.run(id, "SELECT pg_reload_conf()")?;
-    }
+    });
+    set_longest_delay(a, "20ms")?;
+    gains?.0.witness.check(a, "up_gains")?;
     a.expect(DELAYS, "0")
 }
 

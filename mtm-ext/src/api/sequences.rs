@@ -129,7 +129,9 @@ fn await_users(conns: &mut Conns) -> Result<u64, Failure> {
             let rows = conn.query(USERS, &[users]).map_err(|error| (*node, error))?;
             let mut row = rows.into_iter().flatten();
             *users = row.next().flatten().unwrap_or_else(|| NOBODY.to_owned());
-            busy = busy.or((users != NOBODY).then_some((*node, row.next().flatten())));
+            if users != NOBODY {
+                busy = Some((*node, row.next().flatten()));
+            }
         }
         let waited_us = proc::now().since(began);
         let Some((node, pid)) = busy else { return Ok(waited_us.min(MOST_US / 2)) };

@@ -23,7 +23,7 @@ impl FlowControl {
         let [replayed, end] =
             [&peer.received_lsn, &peer.log_end].map(|lsn| Lsn(lsn.load(Ordering::Acquire)));
         let now = Progress { at: proc::now(), replayed, end, is_near };
-        let (_, controller) = self.0.get_or_insert((donor, Controller::new(now)));
+        let (_, controller) = self.0.get_or_insert_with(|| (donor, Controller::new(now)));
         let rested = controller.rests(now.at);
         let delay_us = controller.step(now, guc::max_catchup_delay_us());
         if !rested && controller.rests(now.at) {

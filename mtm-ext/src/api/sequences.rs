@@ -71,6 +71,8 @@ pub fn are_shared(server: &mut Member, stride: u8) -> bool {
 
 /// `lock_not_available`.
 const LOCKED: &str = "55P03";
+/// `deadlock_detected`.
+const DEADLOCK: &str = "40P01";
 /// How long to try, and how long to let others go on in between, in microseconds.
 const WITHIN_US: u64 = 60_000_000;
 const PAUSE_US: u64 = 500_000;
@@ -100,7 +102,8 @@ fn at_a_standstill<R>(
     loop {
         match attempt() {
             Err((_, ConnError::Server { sqlstate, .. }))
-                if sqlstate == LOCKED && proc::now().since(start) < within_us =>
+                if [LOCKED, DEADLOCK].contains(&&*sqlstate)
+                    && proc::now().since(start) < within_us =>
             {
                 proc::wait(None, Some(PAUSE_US));
                 proc::check_interrupts();
@@ -152,11 +155,6 @@ fn await_users(conns: &mut Conns) -> Result<u64, Failure> {
 
 /// All sequences of all nodes stand still from the first to the last of these steps.
 fn alter_all(conns: &mut Conns) -> Result<Floors, Failure> {
-    // A sequence that is being created is seen by nobody else, and has its old share. Its row here shows that.
-    const AWAIT_NEW: &str = "LOCK mtm.sequence_definitions IN SHARE ROW EXCLUSIVE MODE";
-    for (node, conn) in &mut *conns {
-        conn.query(AWAIT_NEW, &[]).map_err(|error| (*node, error))?;
-    }
     let floors = Floors::of(conns)?;
     for (node, conn) in &mut *conns {
         floors.adjust(conn).map_err(|error| (*node, error))?;
@@ -231,12 +229,17 @@ fn connect_each(nodes: NodeSet) -> Result<Conns, Failure> {
 }
 
 fn begin(conns: &mut Conns, limit_us: u64) -> Result<(), Failure> {
-    let settings =
-        format!("SET client_min_messages = error; SET lock_timeout = {}", limit_us / 1000);
+    // A sequence that is being created is seen by nobody else, and has its old share. Its row here shows that.
+    const AWAIT_NEW: &str = "LOCK mtm.sequence_definitions IN SHARE ROW EXCLUSIVE MODE";
+    let limit = sequences::STANDSTILL_US.to_string_lossy();
+    let settings = format!(
+        "SET client_min_messages = error; SET lock_timeout = '500ms'; SET {limit} = {limit_us}"
+    );
     for (node, conn) in conns {
         let at = |error| (*node, error);
         conn.query(&settings, &[]).map_err(at)?;
         conn.query("BEGIN", &[]).map_err(at)?;
+        conn.query(AWAIT_NEW, &[]).map_err(at)?;
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use crate::pg::encoding::as_utf8;
 use crate::pg::spi::Spi;
 use crate::pg::{compat, parse, rights, session, shmem, xact};
 use crate::report;
-use crate::transaction::peer_sessions;
+use crate::transaction::{peer_sessions, writer_gate};
 use core::cell::{Cell, RefCell};
 use core::sync::atomic::Ordering;
 use mtm_core::NodeId;
@@ -268,7 +268,7 @@ pub(crate) fn function_prepared(function: pg_sys::Oid) {
         pg_sys::F_CURRVAL | pg_sys::F_LASTVAL | pg_sys::F_PG_SEQUENCE_LAST_VALUE => Use::Reads,
         _ => return,
     };
-    super::pass_gate();
+    writer_gate::pass();
     USE.set(USE.get().max(Some(now)));
 }
 

@@ -32,7 +32,7 @@ pub(crate) use exchange::{
     refuse_native_setval,
 };
 pub(crate) use setval::part_ended;
-pub(crate) use standstill::{STANDSTILL_US, pass_gate};
+pub(crate) use standstill::STANDSTILL_US;
 pub(crate) use transaction_end::{transaction_ended, transaction_prepared};
 
 use crate::ddl::{Touched, emit_about_new, publications, share, unnoted};

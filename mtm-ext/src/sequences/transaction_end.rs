@@ -4,7 +4,6 @@ use super::{carried, exchange, setval};
 
 pub(crate) fn transaction_ended(committed: bool) {
     exchange::transaction_ended(committed);
-    super::standstill::transaction_ended();
     setval::transaction_ended(committed);
     carried::forget();
 }
@@ -12,7 +11,6 @@ pub(crate) fn transaction_ended(committed: bool) {
 /// Its outcome is open. To tell of a value twice does no harm, to set others back twice does.
 pub(crate) fn transaction_prepared() {
     exchange::transaction_ended(false);
-    super::standstill::transaction_ended();
     setval::transaction_ended(true);
     carried::forget();
 }

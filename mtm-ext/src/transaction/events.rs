@@ -179,6 +179,7 @@ extern "C-unwind" fn locks_released(is_commit: bool, is_top_level: bool) {
             (callbacks().locks_released)();
         }
         write_locks::transaction_ended();
+        super::writer_gate::transaction_ended();
         ddl::lock_holders::locks_released();
         (callbacks().advisory_released)();
         if is_commit {

@@ -28,4 +28,5 @@ pub mod upserts;
 mod values_lists;
 pub mod wal_records;
 pub mod write_locks;
+pub mod writer_gate;
 pub mod writes_past_cluster;

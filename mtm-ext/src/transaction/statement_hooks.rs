@@ -1,13 +1,12 @@
 //! The server's hooks for logins, statements and queries. What may pass, `hook/access.rs` says.
 
-use super::{single_statement, snapshot, upserts};
+use super::{single_statement, snapshot, upserts, writer_gate};
 use crate::locks::{advisory, taken_row};
 use crate::pg::callbacks::{self, About};
 use crate::pg::compat::{self, Port};
 use crate::pg::parse::cells;
 use crate::pg::session::{self, Login};
 use crate::pg::{next_hook, proc, rights, sys, timeouts, xact};
-use crate::sequences;
 use core::cell::Cell;
 use core::ffi::{CStr, c_char, c_int};
 use pgrx::pg_sys::{self, NodeTag};
@@ -204,7 +203,7 @@ unsafe extern "C-unwind" fn check_statement(pstmt: *const pg_sys::PlannedStmt) {
         single_statement::runs(pstmt);
         let stmt = (*pstmt).utilityStmt;
         if (*stmt).type_ == NodeTag::T_CopyStmt && (*stmt.cast::<pg_sys::CopyStmt>()).is_from {
-            sequences::pass_gate();
+            writer_gate::pass();
         }
         snapshot::before_utility((*pstmt).utilityStmt);
         if matches!(about_statement((*pstmt).utilityStmt), About::Data) {
@@ -263,7 +262,7 @@ unsafe extern "C-unwind" fn check_query(plan: *const pg_sys::PlannedStmt) -> boo
     // SAFETY: as above.
     unsafe {
         if !only_reads(plan) {
-            sequences::pass_gate();
+            writer_gate::pass();
         }
         single_statement::runs(plan);
         upserts::query_begins(plan)

@@ -154,8 +154,8 @@ pub struct Header {
     pub has_table_locks: AtomicU32,
     /// So many times a sequence was set, perhaps back.
     pub sequences_set: AtomicU64,
-    /// Until then somebody may be locking all sequences, see `sequences::standstill`; monotonic us.
-    pub sequence_gate_us: AtomicU64,
+    /// Until then new writers wait, see `transaction::writer_gate`; monotonic us, 0 if they do not.
+    pub writer_gate_us: AtomicU64,
     /// So many rows of other nodes may have been duplicates in an index that was not valid.
     pub duplicates_taken: AtomicU64,
     /// When the replay of `replay_from` began; monotonic us.

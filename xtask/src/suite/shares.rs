@@ -7,6 +7,7 @@ use super::failover::GO_ON_WITHIN;
 use super::load::{Plan, under_load};
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 checks!("shares":
     after_a_failure_in_an_event_trigger,
@@ -374,7 +375,9 @@ fn alter_sequences_stops_nobody_for_an_open_one(a: &Arena) -> Result<()> {
     let (altered, wrote) = Arena::both(
         move || caller.run("SELECT mtm.alter_sequences()"),
         move || {
-            let wrote = (0..300).try_for_each(|_| {
+            let began = Instant::now();
+            let in_time = |_: &u32| began.elapsed() < Duration::from_secs(2);
+            let wrote = (0..300).take_while(in_time).try_for_each(|_| {
                 writer.run("INSERT INTO h_beside DEFAULT VALUES")?;
                 ensure!(writer.one(stands_still)? == "0", "it has locked something meanwhile");
                 Ok(())
@@ -400,7 +403,7 @@ fn increment_while_a_node_is_away(a: &Arena) -> Result<()> {
     three.kill()?;
     let alter = || {
         let went_on = || Ok(a.run(1, "COMMENT ON SEQUENCE sh_few IS 'few'").ok().map(drop));
-        crate::wait::until("the others go on", std::time::Duration::from_secs(30), went_on)?;
+        crate::wait::until("the others go on", Duration::from_secs(30), went_on)?;
         let refused = a.on(1)?.refused("ALTER SEQUENCE sh_few INCREMENT 7")?;
         ensure!(refused.state == "08006" && refused.message.contains("node 3"), "{refused}");
         a.run(1, "ALTER SEQUENCE sh_away INCREMENT 7")

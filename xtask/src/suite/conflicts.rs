@@ -337,7 +337,7 @@ fn deadlock_is_resolved_at_once(a: &Arena) -> Result<()> {
         retryable_losers(&outcomes)?;
     }
     times.sort_unstable();
-    ensure!(times[10] < Duration::from_millis(400), "median {:?}", times[10]);
+    ensure!(times[10] < Duration::from_millis(100), "median {:?}", times[10]);
     // A busy machine may stall one of them.
     ensure!(
         times[18] < Duration::from_millis(900),

@@ -6,11 +6,10 @@ use super::touched_relations::touch;
 use super::{side_effects, statement_stack, table_rewrite, unannounced};
 use crate::pg::callbacks::callbacks;
 use crate::pg::parse::bytes;
-use crate::pg::{catalog, shmem, xact};
+use crate::pg::{catalog, session, shmem};
 use crate::report;
 use crate::rows::large_objects;
 use crate::transaction::writes_past_cluster;
-use core::sync::atomic::Ordering;
 use pgrx::{PgSqlErrorCode, pg_sys};
 
 static mut PREVIOUS: pg_sys::object_access_hook_type = None;
@@ -203,7 +202,7 @@ fn others(access: pg_sys::ObjectAccessType::Type, class: pg_sys::Oid, object: pg
         // SAFETY: a catalog look-up that returns a copy or NULL.
         let name = unsafe { bytes(pg_sys::get_extension_name(object)) };
         let header = shmem::header();
-        let here = xact::my_database() == header.database.load(Ordering::Relaxed);
+        let here = session::is_in_replicated_database();
         if name == b"multimaster" && header.me().is_some() && here {
             report::error(
                 PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,

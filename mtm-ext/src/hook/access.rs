@@ -72,7 +72,7 @@ fn serves_for_sure() -> bool {
 pub(super) fn is_supervised() -> bool {
     let header = shmem::header();
     if header.me().is_none()
-        || xact::my_database() != header.database.load(Ordering::Relaxed)
+        || !session::is_in_replicated_database()
         || !statement_hooks::serves_client()
     {
         return false;
@@ -223,7 +223,7 @@ fn end_on_promoted() {
         || session::is_walsender()
         || proc::is_background_worker())
         && !proc::is_in_recovery()
-        && xact::my_database() == header.database.load(Ordering::Relaxed)
+        && session::is_in_replicated_database()
         && is_client()
     {
         let copied = header.copied.load(Ordering::Acquire);

@@ -39,7 +39,7 @@ impl Look {
 pub fn await_promised(rows: &Reads, take: &mut dyn FnMut(), is_safe: IsSafe<'_>) -> Option<Waited> {
     let header = shmem::header();
     if header.me().is_none()
-        || xact::my_database() != header.database.load(Ordering::Relaxed)
+        || !session::is_in_replicated_database()
         || session::is_peer(&xact::application_name())
         || session::is_check()
     {

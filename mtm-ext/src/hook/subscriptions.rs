@@ -1,7 +1,7 @@
 //! Workers of subscriptions. They give no statements, so all is looked at when they commit.
 
 use super::access;
-use crate::pg::{shmem, sqlrun, xact};
+use crate::pg::{session, shmem, sqlrun, xact};
 use crate::transaction::{subscription_progress, writes_past_cluster};
 use crate::{cluster, ddl, report};
 use core::cell::Cell;
@@ -43,7 +43,7 @@ fn end_on_copy() {
     let header = shmem::header();
     if header.copied.load(Ordering::Acquire) != 0
         && xact::is_subscriber()
-        && xact::my_database() == header.database.load(Ordering::Relaxed)
+        && session::is_in_replicated_database()
     {
         report::fatal(
             PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW,

@@ -94,11 +94,14 @@ pub fn is_check() -> bool {
     login().superuser && xact::is_application(CHECK)
 }
 
+/// Whether this process is in the replicated database, be it of a node, a standby or a copy.
+pub fn is_in_replicated_database() -> bool {
+    xact::my_database() == shmem::header().database.load(Ordering::Relaxed)
+}
+
 /// Whether this process is in the replicated database of a node.
 pub fn is_in_cluster() -> bool {
-    let header = shmem::header();
-    header.configured.load(Ordering::Acquire) != 0
-        && xact::my_database() == header.database.load(Ordering::Relaxed)
+    shmem::header().configured.load(Ordering::Acquire) != 0 && is_in_replicated_database()
 }
 
 /// Whether what this session writes is replicated.

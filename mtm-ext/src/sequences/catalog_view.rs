@@ -8,9 +8,8 @@
 
 use super::{Superuser, is_permanent_sequence, pg_dump};
 use crate::pg::compat::{self, Checked, expression_tree_walker, query_tree_walker};
-use crate::pg::{next_hook, parse, rights, shmem, sqlrun, xact};
+use crate::pg::{next_hook, parse, rights, session, sqlrun, xact};
 use core::ffi::{c_char, c_int, c_uint, c_void};
-use core::sync::atomic::Ordering;
 use mtm_core::sequence::Position;
 use pgrx::pg_sys::{self, NodeTag};
 use std::ffi::CString;
@@ -64,10 +63,7 @@ unsafe extern "C-unwind" fn planner(
 /// does so holds a lock on it before it is planned. Or it is a dump, which needs no catalog if it is of
 /// rows alone. All other queries cost a look into a table of this process.
 extern "C-unwind" fn may_read_sequences() -> bool {
-    let header = shmem::header();
-    if header.configured.load(Ordering::Acquire) == 0
-        || xact::my_database() != header.database.load(Ordering::Relaxed)
-    {
+    if !session::is_in_cluster() {
         return false;
     }
     let tag = pg_sys::LOCKTAG {

@@ -2,7 +2,7 @@
 //!
 //! It is no lock, so that nobody's `lock_timeout` counts and no deadlock is found in it.
 
-use crate::pg::{proc, shmem, xact};
+use crate::pg::{proc, session, shmem, xact};
 use core::cell::Cell;
 use core::sync::atomic::Ordering;
 use mtm_core::Instant;
@@ -16,13 +16,9 @@ thread_local! {
     static CLOSED: Cell<bool> = const { Cell::new(false) };
 }
 
-fn is_in_clusters_database() -> bool {
-    xact::my_database() == shmem::header().database.load(Ordering::Relaxed)
-}
-
 /// Closes it for as long as the running transaction lasts, and no longer than `until`.
 pub fn close(until: Instant) {
-    if is_in_clusters_database() {
+    if session::is_in_replicated_database() {
         CLOSED.set(true);
         shmem::header().writer_gate_us.store(until.0, Ordering::Release);
     }
@@ -45,7 +41,7 @@ pub fn pass() {
     let waits = is_closed()
         && !CLOSED.get()
         && xact::is_ordinary_process()
-        && is_in_clusters_database()
+        && session::is_in_replicated_database()
         && !is_under_way();
     while waits && is_closed() && !xact::is_waited_for() {
         proc::wait(None, Some(AGAIN_US));

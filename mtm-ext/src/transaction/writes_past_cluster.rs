@@ -1,10 +1,9 @@
 //! Writes past the cluster, on one node only: what a session with `application_name = mtm_admin` writes stays on
 //! this node, and the nodes differ from then on. Reading so is everybody's right, writing is not.
 
-use crate::pg::{name_givers, parse, rights, session, shmem, xact};
+use crate::pg::{name_givers, parse, rights, session, xact};
 use crate::report;
 use core::cell::Cell;
-use core::sync::atomic::Ordering;
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys::{self, NodeTag, Oid};
 
@@ -137,8 +136,7 @@ pub fn writes() {
 
 /// Whether the role was let. In another database anybody could have made a function of that name.
 fn may_execute(role: Oid) -> bool {
-    let replicated = shmem::header().database.load(Ordering::Relaxed);
-    xact::my_database() == replicated && rights::may_execute(role, c"mtm", c"write_locally")
+    session::is_in_replicated_database() && rights::may_execute(role, c"mtm", c"write_locally")
 }
 
 fn refuse(role: &str) -> ! {

@@ -23,6 +23,7 @@ mod same_data;
 mod sequences;
 mod set_conninfo;
 pub mod standby;
+mod standstill;
 mod status;
 mod unconfigure;
 

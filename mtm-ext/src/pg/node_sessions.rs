@@ -17,10 +17,6 @@ use mtm_core::{NodeId, NodeSet};
 const ORIGIN: &CStr = c"mtm_node.origin";
 /// That with the pid of its process there.
 const CLIENT: &CStr = c"mtm_node.client";
-/// So many keepalives fit into the limit of silence: a single one may be lost.
-const PROBES: i32 = 6;
-/// The kernel takes no longer one between two of them.
-const LONGEST_PAUSE_S: i32 = i16::MAX as i32;
 
 thread_local! {
     /// This may be such a session, and has not begun a statement yet.
@@ -44,23 +40,10 @@ pub fn connect(
     let [origin, client] = [ORIGIN, CLIENT].map(CStr::to_string_lossy);
     let mut settings = format!("-c {origin}={me} -c {client}={}", proc::my_pid());
     let mut keywords = keywords.to_vec();
-    // A node that is cut off leaves nobody out, nor does one that has lost this connection alone. Keepalives tell both ends.
-    let pause_s = (silence::limit_ms() / 1000 / PROBES).clamp(1, LONGEST_PAUSE_S).to_string();
-    let probes = PROBES.to_string();
-    if !conninfo.contains("keepalives") {
-        let ours = [
-            ("keepalives_idle", &*pause_s),
-            ("keepalives_interval", &*pause_s),
-            ("keepalives_count", &*probes),
-        ];
-        // The other end would give up sooner than the user wants.
-        let given = if conninfo.contains("tcp_user_timeout") {
-            &[("keepalives_idle", "30")]
-        } else {
-            &ours[..]
-        };
-        settings.extend(given.iter().map(|(name, value)| format!(" -c tcp_{name}={value}")));
-        keywords.extend(given);
+    let keepalives = silence::keepalives(conninfo);
+    for (name, value) in &keepalives {
+        settings += &format!(" -c tcp_{name}={value}");
+        keywords.push((name, value));
     }
     keywords.push(("options", &settings));
     let watched = Some(node).filter(|node| !header.lost_set().contains(*node));

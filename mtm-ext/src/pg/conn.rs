@@ -639,7 +639,15 @@ impl Conn {
         Ok(())
     }
 
-    /// Whether [`Self::copy_data`] may have more. Who consumes all the same lets libpq's buffer grow without limit.
+    /// [`Self::consume`] during a COPY, once all that was taken in has been read: else libpq's buffer grows without limit.
+    ///
+    /// # Errors
+    /// When the connection is broken.
+    pub fn refill(&mut self) -> Result<(), ConnError> {
+        if self.has_unread { Ok(()) } else { self.consume() }
+    }
+
+    /// Whether [`Self::copy_data`] may have more.
     pub const fn has_unread(&self) -> bool {
         self.has_unread
     }

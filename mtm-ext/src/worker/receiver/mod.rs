@@ -291,8 +291,8 @@ impl Receiver {
         vote_line::turn(Some(&self.wait_set));
         open_transactions::turn();
         self.deliver_held();
-        if !conn.has_unread() && self.wait_set.may_read(conn) {
-            conn.consume()?;
+        if self.wait_set.may_read(conn) {
+            conn.refill()?;
         }
         let mut read = 0_u32;
         while self.may_read() {

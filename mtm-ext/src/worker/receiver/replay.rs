@@ -40,9 +40,7 @@ impl Receiver {
         shmem::peer(self.origin).replaying.store(1, Ordering::Release);
         while recovers_from(self.origin) && !bgworker::is_asked_to_end() && !self.is_renewed() {
             bgworker::handle_signals();
-            if !conn.has_unread() {
-                conn.consume()?;
-            }
+            conn.refill()?;
             while replay.has_room() {
                 match conn.copy_data()? {
                     CopyIn::Data(data) => {

@@ -16,6 +16,7 @@ pub mod lock;
 pub mod names;
 pub mod notify;
 pub mod owned;
+pub mod plain;
 pub mod plan;
 pub mod position;
 pub mod progress;

@@ -19,6 +19,7 @@ use crate::sequences;
 use core::panic::AssertUnwindSafe;
 use mtm_core::sequence::Position;
 use mtm_logrep::ddl::{Flags, Message, Rows, Statement};
+use mtm_logrep::plain::Plain;
 use mtm_logrep::relations::{self, Fate};
 use mtm_logrep::sequences::decode;
 use pgrx::pg_sys::panic::CaughtError;
@@ -55,28 +56,26 @@ pub(crate) fn apply_promised(payload: &[u8]) -> bool {
 }
 
 fn take_plain(payload: &[u8], is_decided: bool) -> bool {
-    if mtm_logrep::subscriptions::is_progress(payload) {
-        rows::leave_row();
-        crate::transaction::subscription_progress::apply(payload);
-        return true;
-    }
-    if relations::fate(payload) == Some(Fate::Truncated) {
-        super::truncated_tables::note(payload);
-        return true;
-    }
-    let Ok((holders, Message::Floor { schema, name, last, strict: false })) = decode(payload)
-    else {
-        return false;
-    };
-    rows::leave_row();
-    retryable(|| {
-        // It may have done without the sequence's lock, here or on a donor: then a new name or a DROP has overtaken it.
-        let is_gone = is_decided && !sequences::exists(&schema, &name);
-        if !is_gone && is_meant(&schema, &name, holders.as_ref(), is_decided) {
-            sequences::pass(&schema, &name, last, mtm_logrep::sequences::is_bound(payload));
+    match Plain::of(payload) {
+        // Whoever applies rows takes their context before it gets here.
+        None | Some(Plain::Context) => return false,
+        Some(Plain::Progress) => {
+            rows::leave_row();
+            crate::transaction::subscription_progress::apply(payload);
         }
-        message::log(payload);
-    });
+        Some(Plain::Truncated) => super::truncated_tables::note(payload),
+        Some(Plain::Floor { holders, schema, name, last }) => {
+            rows::leave_row();
+            retryable(|| {
+                // It may have done without the sequence's lock, here or on a donor: then a new name or a DROP has overtaken it.
+                let is_gone = is_decided && !sequences::exists(&schema, &name);
+                if !is_gone && is_meant(&schema, &name, holders.as_ref(), is_decided) {
+                    sequences::pass(&schema, &name, last, mtm_logrep::sequences::is_bound(payload));
+                }
+                message::log(payload);
+            });
+        }
+    }
     true
 }
 

@@ -1,7 +1,6 @@
 //! What a transaction touches, so far as conflicts go.
 
-use crate::ddl::Message;
-use crate::relations::{self, Fate};
+use crate::plain::Plain;
 use crate::row::{
     Column, ColumnType, Old, Relation, ReplicaIdentity, RowMessage, RowReader, Tuple, Value,
 };
@@ -231,12 +230,7 @@ impl Tracer {
                         footprint.touch_everything();
                     }
                 }
-                RowMessage::Ddl(bytes) if crate::settings::is_settings(bytes) => {}
-                RowMessage::Ddl(bytes) if crate::replica_mode::decode(bytes).is_some() => {}
-                RowMessage::Ddl(bytes) if relations::fate(bytes) == Some(Fate::Truncated) => {}
-                RowMessage::Ddl(bytes) if moves_a_sequence_on(bytes) => {}
-                // The farthest one counts, whenever it comes.
-                RowMessage::Ddl(bytes) if crate::subscriptions::is_progress(bytes) => {}
+                RowMessage::Ddl(bytes) if Plain::of(bytes).is_some() => {}
                 RowMessage::Ddl(_) => footprint.touch_everything(),
                 RowMessage::Subxact(_) => {}
                 // What it does to a user's transaction, and to the rows of that, is not among its rows.
@@ -245,11 +239,6 @@ impl Tracer {
         }
         Ok(())
     }
-}
-
-/// Whether it only says how far a sequence has come, as most inserts do. These may be applied in any order.
-fn moves_a_sequence_on(bytes: &[u8]) -> bool {
-    matches!(crate::sequences::decode(bytes), Ok((_, Message::Floor { strict: false, .. })))
 }
 
 /// The name of a table in a footprint.
@@ -398,6 +387,7 @@ impl Relation<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ddl::Message;
     use crate::row::{RowWriter, write_relation};
     use proptest::prelude::*;
 

@@ -133,14 +133,11 @@ fn go_on_behind(config: &Config, me: NodeId) {
 
 /// Who still streams from here is sent away.
 fn drop_slots(own: &mut Member) {
-    const FREE: &str = "SELECT pg_catalog.pg_terminate_backend(active_pid, 5000) \
-         FROM pg_catalog.pg_replication_slots \
-         WHERE slot_name ~ '^mtm_(slot|copy)_[0-9]+$' AND active";
     const DROP: &str = "SELECT pg_catalog.pg_drop_replication_slot(slot_name) \
          FROM pg_catalog.pg_replication_slots WHERE slot_name ~ '^mtm_(slot|copy)_[0-9]+$'";
     const ATTEMPTS: u32 = 20;
     for attempt in 1..=ATTEMPTS {
-        own.run(FREE, &[]);
+        own.run(super::unconfigure::END_READERS, &[]);
         match own.conn.query(DROP, &[]) {
             Ok(_) => return,
             // A node that has not heard of it yet has connected again in between.

@@ -47,7 +47,7 @@ const END_WORKERS: &str = "SELECT pg_catalog.count(pg_catalog.pg_terminate_backe
      WHERE backend_type ~ '^mtm-' AND backend_type <> 'mtm-monitor'";
 
 /// The same with those who read the nodes' slots. A peer that has vanished closes no connection.
-const END_READERS: &str = "SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(active_pid)) \
+pub(super) const END_READERS: &str = "SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(active_pid, 5000)) \
      FROM pg_catalog.pg_replication_slots WHERE slot_name ~ '^mtm_(slot|copy)_[0-9]+$' AND active";
 
 /// What this node has voted for and not heard the outcome of. Clients may have been told that it is committed, and none

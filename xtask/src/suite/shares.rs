@@ -372,9 +372,13 @@ fn alter_sequences_stops_nobody_for_an_open_one(a: &Arena) -> Result<()> {
     let (open, caller, writer) = (a.on(3)?, a.on(2)?.patience(GO_ON_WITHIN), a.on(1)?);
     open.run("BEGIN; SELECT nextval('h_beside_id_seq')")?;
     let stands_still = "SELECT count(*) FROM pg_locks WHERE mode = 'ShareRowExclusiveLock'";
+    let looks_for_users = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'mtm_admin' \
+                           AND query LIKE '%virtualtransaction%'";
     let (altered, wrote) = Arena::both(
         move || caller.run("SELECT mtm.alter_sequences()"),
         move || {
+            let looks = || Ok((writer.one(looks_for_users)? != "0").then_some(()));
+            crate::wait::until("the call has begun", GO_ON_WITHIN, looks)?;
             let began = Instant::now();
             let in_time = |_: &u32| began.elapsed() < Duration::from_secs(2);
             let wrote = (0..300).take_while(in_time).try_for_each(|_| {

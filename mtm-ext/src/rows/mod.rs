@@ -21,6 +21,7 @@ mod find;
 pub mod found_functions;
 pub mod function_rights;
 pub mod function_timeout;
+mod index_functions;
 mod invalidation;
 mod jsonpath_text;
 mod keyless_notice;

@@ -7,6 +7,7 @@ use pgrx::pg_sys::{self, Oid};
 
 use super::domains::{Domains, reading};
 use super::error;
+use super::index_functions;
 use super::invalidation::Stamp;
 use super::object_names::Named;
 use super::send_plan::function_info;
@@ -15,7 +16,6 @@ use super::type_modifiers::Modifiers;
 use super::types::{self, Shape, TypeName};
 use crate::pg::compat;
 use crate::pg::memory::memory_context;
-use crate::pg::parse::oids;
 
 /// A stored value need not fit its column's precision, and must stay what the origin has checked: also where a superuser
 /// has widened the column in that node's catalog alone.
@@ -118,7 +118,7 @@ impl Target {
             let generated = (0..attributes.len()).filter(|at| attributes[*at].attgenerated != 0);
             let generated = generated.collect();
             let runs = computes
-                || has_expressions(rel)
+                || index_functions::may_call(rel)
                 || domains.seen.iter().any(|typid| types::measures_by_function(*typid));
             let calls = runs || has_users_types(attributes);
             pg_sys::table_close(rel, pg_sys::NoLock as i32);
@@ -150,29 +150,10 @@ impl Target {
     }
 }
 
-/// Whether an index of a table has expressions, a predicate or operators of its own. They are not read here:
-/// that would compute what is constant in them.
-///
-/// # Safety
-/// The table is open.
-pub(super) unsafe fn has_expressions(rel: pg_sys::Relation) -> bool {
-    // SAFETY: the caller's promise; an open index has its row of pg_index, with these columns.
-    unsafe {
-        oids(pg_sys::RelationGetIndexList(rel)).into_iter().any(|index| {
-            let index = pg_sys::index_open(index, pg_sys::AccessShareLock as i32);
-            let found = has(index, pg_sys::Anum_pg_index_indexprs)
-                || has(index, pg_sys::Anum_pg_index_indpred)
-                || (*(*index).rd_index).indisexclusion;
-            pg_sys::index_close(index, pg_sys::NoLock as i32);
-            found
-        })
-    }
-}
-
 /// Whether a column has a type that somebody has created: casts of foreign keys and what indexes ask
 /// of range types may be users' functions, too.
 fn has_users_types(attributes: &[pg_sys::FormData_pg_attribute]) -> bool {
-    attributes.iter().any(|a| !a.attisdropped && !types::is_built_in(a.atttypid))
+    attributes.iter().any(|a| !a.attisdropped && !types::has_servers_functions(a.atttypid))
 }
 
 /// Whether a query on a table may call users' functions.
@@ -180,7 +161,10 @@ pub(crate) fn may_call(table: Oid) -> bool {
     // SAFETY: inside a transaction; closed as it was opened.
     unsafe {
         let rel = pg_sys::table_open(table, pg_sys::AccessShareLock as i32);
-        let found = has_users_types(&compat::columns(rel)) || has_expressions(rel);
+        // Whoever owns an enum can give it casts and operators.
+        let is_users =
+            |a: &pg_sys::FormData_pg_attribute| !a.attisdropped && !types::is_built_in(a.atttypid);
+        let found = compat::columns(rel).iter().any(is_users) || index_functions::may_call(rel);
         pg_sys::table_close(rel, pg_sys::NoLock as i32);
         found
     }

@@ -33,7 +33,7 @@ pub(super) unsafe fn empty(named: &[Relation], restart: bool) {
     unsafe {
         let more = referring(named);
         let all = || named.iter().chain(&more).copied();
-        if all().any(|rel| super::target::has_expressions(rel)) {
+        if all().any(|rel| super::index_functions::may_call(rel)) {
             function_rights::refuse_left();
         }
         let sequences = match restart {

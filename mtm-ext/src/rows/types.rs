@@ -32,6 +32,15 @@ pub(super) fn is_built_in(oid: Oid) -> bool {
     oid.to_u32() < FIRST_USER_OID
 }
 
+/// Whether the server's own functions read, write and compare values of this type: those of enums and their arrays, too.
+pub(super) fn has_servers_functions(typid: Oid) -> bool {
+    // SAFETY: catalog look-ups inside a transaction; there is no element's type, 0, unless it is an array.
+    is_built_in(typid)
+        || unsafe {
+            pg_sys::type_is_enum(typid) || pg_sys::type_is_enum(pg_sys::get_element_type(typid))
+        }
+}
+
 /// Whether a type has its OID on every server of this major version. What initdb makes after the collations, such as
 /// `information_schema`, has others where it finds other locales.
 pub(super) fn has_fixed_number(typid: Oid) -> bool {

@@ -6,7 +6,7 @@ use super::failing::{admin, all_are_online, said_since, stays_out};
 use super::failover::{GO_ON_WITHIN, go_on_without};
 use super::load::{Plan, under_load};
 use crate::server::DATABASE;
-use crate::wait::until;
+use crate::wait::{promptly, until};
 use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::PermissionsExt;
 
@@ -16,6 +16,7 @@ checks!("apply_workers":
     a_deferred_trigger_holds_up_no_generation,
     no_memory_for_one,
     a_wrong_setting_is_reloaded,
+    none_is_needed_for_common_indexes,
 );
 
 const KIND: &str = "backend_type = 'mtm-logrep-receiver-dynworker'";
@@ -174,4 +175,78 @@ fn a_deferred_trigger_holds_up_no_generation(a: &Arena) -> Result<()> {
     all_are_online(a)?;
     went_on.with_context(|| format!("the call: {called:?}"))?;
     a.same("SELECT count(*) FROM aw_called").map(drop)
+}
+
+/// Whether node 2's receiver itself applies what node 1 `writes`. Node 3's vote is held up meanwhile.
+fn is_applied_in_place(a: &Arena, writes: &str) -> Result<bool> {
+    const KEEPS: &str = "SELECT count(*) FROM pg_stat_activity WHERE backend_xid IS NOT NULL
+                          AND backend_type = 'mtm-logrep-receiver'";
+    const PROMISED: &str = "SELECT count(*) FROM mtm.undecided WHERE waits_for_nodes = '{3}'";
+    let gate = "INSERT INTO aw_gate VALUES (1)";
+    let (writer, holder, one, two) = (a.by_votes(1)?, a.by_votes(3)?, admin(a, 1)?, admin(a, 2)?);
+    writer.run("DELETE FROM aw_gate")?;
+    writer.run(&format!("BEGIN; {writes}; {gate}"))?;
+    holder.run(&format!("BEGIN; {gate}"))?;
+    let (committed, keepers) = Arena::both(
+        || writer.run("COMMIT"),
+        || {
+            let look = || Ok((one.one(PROMISED)? == "1").then_some(()));
+            let keepers = promptly("node 2 has promised", GO_ON_WITHIN, look)
+                .and_then(|()| Ok(two.one(KEEPS)?));
+            holder.run("ROLLBACK")?;
+            keepers
+        },
+    );
+    committed?;
+    Ok(keepers? == "1")
+}
+
+/// Indexes as frameworks make them call nothing that a user has written.
+fn none_is_needed_for_common_indexes(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TABLE aw_gate(id int PRIMARY KEY);
+         CREATE TYPE aw_state AS ENUM ('new', 'done');
+         CREATE TABLE aw_users(id serial PRIMARY KEY, email varchar, kind varchar, state aw_state, data jsonb,
+                               is_active bool, deleted_at timestamptz);
+         CREATE UNIQUE INDEX ON aw_users(lower(email)) WHERE deleted_at IS NULL;
+         CREATE INDEX ON aw_users(id) WHERE kind IN ('a', 'b') AND NOT is_active OR id > 5;
+         CREATE INDEX ON aw_users((data->'a'->>'b'), coalesce(kind, '')) WHERE state IN ('new', 'done');
+         CREATE FUNCTION aw_less(int, int) RETURNS bool IMMUTABLE LEAKPROOF LANGUAGE plpgsql
+           AS $$ BEGIN RETURN $1 < $2; END $$;
+         CREATE OPERATOR <<< (FUNCTION = aw_less, LEFTARG = int, RIGHTARG = int);
+         CREATE DOMAIN aw_bounded AS int CHECK (aw_less(VALUE, 1000000))",
+    )?;
+    let insert = "INSERT INTO aw_users(email, kind, state, data, is_active)
+                  SELECT gen_random_uuid(), 'a', 'new', '{\"a\": {\"b\": 1}}', false FROM generate_series(1, 3)";
+    // After a slow transaction it leaves the next ones to workers anyway.
+    let in_place = || {
+        until("the receiver applies it", GO_ON_WITHIN, || {
+            Ok(is_applied_in_place(a, insert)?.then_some(()))
+        })
+    };
+    in_place()?;
+    for index in [
+        "(id) WHERE kind = 'a' AND aw_less(id, 5)",
+        "(id) WHERE id <<< 5",
+        "(id) WHERE id <<< ANY ('{1, 2}')",
+        "(coalesce(id::aw_bounded, 0))",
+    ] {
+        a.run(1, &format!("CREATE INDEX aw_calls ON aw_users{index}"))?;
+        // The first one has the catalogs to read, which is slow.
+        for _ in 0..3 {
+            ensure!(!is_applied_in_place(a, insert)?, "the receiver has computed {index}");
+        }
+        a.run(1, "DROP INDEX aw_calls")?;
+    }
+    in_place()?;
+    a.run(
+        1,
+        "INSERT INTO aw_users(email, state) SELECT 'M' || i, 'done' FROM generate_series(1, 500) i",
+    )?;
+    let by_indexes = "SET enable_seqscan = off;
+        SELECT (SELECT count(*) FROM aw_users WHERE lower(email) LIKE 'm%' AND deleted_at IS NULL),
+               (SELECT count(*) FROM aw_users WHERE lower(email) = 'm499' AND deleted_at IS NULL)";
+    a.expect(by_indexes, "500,1")?;
+    a.run(1, "DROP DOMAIN aw_bounded").map(drop)
 }

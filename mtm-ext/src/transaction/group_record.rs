@@ -13,6 +13,8 @@ thread_local! {
     static BEFORE: Cell<(i64, i64, u64)> = const { Cell::new((0, 0, 0)) };
     /// The running transaction may have inserted rows on trial.
     static TRIES: Cell<bool> = const { Cell::new(false) };
+    /// The last number that [`has_tried_rows`] has taken.
+    static TOKEN: Cell<u32> = const { Cell::new(0) };
 }
 
 /// What a transaction may have written to be committed with others: records, and bytes without images
@@ -61,7 +63,21 @@ pub fn is_plain() -> bool {
         unsafe { pg_sys::get_rel_relkind(*table) as u8 == pg_sys::RELKIND_TOASTVALUE }
     };
     // The lock on what holds the parts is kept to the transaction's end.
-    !TRIES.get() && !xact::row_locked_relations().iter().any(has_parts)
+    !(TRIES.get() && has_tried_rows()) && !xact::row_locked_relations().iter().any(has_parts)
+}
+
+/// Whether this process has inserted a row on trial since this was asked last. An upsert that meets its row does not.
+///
+/// The server numbers a process' trials, and tells the next number to whoever begins one.
+fn has_tried_rows() -> bool {
+    // SAFETY: within a transaction that has a number, and between its statements. The lock is new, and is let go at once.
+    let token = unsafe {
+        let xid = pg_sys::GetTopTransactionIdIfAny();
+        let token = pg_sys::SpeculativeInsertionLockAcquire(xid);
+        pg_sys::SpeculativeInsertionLockRelease(xid);
+        token
+    };
+    token.wrapping_sub(TOKEN.replace(token)) != 1
 }
 
 /// Whether somebody else than this cluster decodes the log. They may get parts of a transaction before its end,

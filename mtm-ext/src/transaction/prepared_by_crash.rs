@@ -33,7 +33,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 /// A transaction with more tables, or more subtransactions, waits for its commit record.
-const MOST: usize = 32;
+const MOST: usize = shmem::Locked::MOST;
 /// Between two looks at what has ended meanwhile, while redo goes on.
 const LOOK_AFTER: usize = 1024;
 

@@ -7,10 +7,13 @@ use super::failover::{GO_ON_WITHIN, all_online};
 use crate::cluster::Kind;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
+use mtm_logrep::announcement::KEPT_PREFIX;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 checks!("grouped":
     several_at_a_time,
+    upserts_that_meet_their_rows,
+    many_tables_are_decided_early,
     who_waits_waits_alone,
     none_is_lost_with_its_node,
     who_was_away_gets_all,
@@ -74,33 +77,84 @@ fn several_at_a_time(a: &Arena) -> Result<()> {
 /// How many announcements the WAL has after all clients have committed so often, while there is a slot
 /// with this output plugin.
 fn announced_beside(a: &Arena, plugin: &str, rounds: i64) -> Result<i64> {
+    let update = |i| {
+        // Whoever commits something large does so alone.
+        let text = if i == 0 { "repeat(md5(v::text), 2000)" } else { "v::text" };
+        format!("UPDATE gr_many SET v = v + 1, t = {text} WHERE id = {i}")
+    };
+    let found = decoded(a, plugin, rounds, update)?;
+    ensure!(found.updates == CLIENTS * rounds, "the WAL has {} updates", found.updates);
+    Ok(found.announced)
+}
+
+/// What the WAL has.
+struct Decoded {
+    announced: i64,
+    /// Announcements that a crash would leave prepared.
+    kept: i64,
+    updates: i64,
+}
+
+/// Each client commits its `statement` so often, while there is a slot with this output plugin.
+fn decoded(
+    a: &Arena,
+    plugin: &str,
+    rounds: i64,
+    statement: impl Fn(i64) -> String + Sync,
+) -> Result<Decoded> {
     a.run(1, &format!("SELECT pg_create_logical_replication_slot('suite_groups', '{plugin}')"))?;
     let result = all(|i| {
         let session = a.on(1)?;
-        // Whoever commits something large does so alone.
-        let text = if i == 0 { "repeat(md5(v::text), 2000)" } else { "v::text" };
-        (0..rounds).try_for_each(|_| {
-            session.run(&format!("UPDATE gr_many SET v = v + 1, t = {text} WHERE id = {i}"))?;
-            Ok(())
-        })
+        Ok((0..rounds).try_for_each(|_| session.run(&statement(i)).map(drop))?)
     });
     // Decoding reads what is durable, which the last commit record need not be.
     a.run(1, "SELECT pg_logical_emit_message(true, 'a check', '')")?;
-    let counts = "SELECT pg_copy_logical_replication_slot('suite_groups', 'suite_read', false, 'test_decoding');
+    let counts = format!(
+        "SELECT pg_copy_logical_replication_slot('suite_groups', 'suite_read', false, 'test_decoding');
          CREATE TEMP TABLE seen AS SELECT data FROM pg_logical_slot_peek_binary_changes('suite_read', NULL, NULL);
          SELECT count(*) FILTER (WHERE data LIKE 'message: transactional: 0 prefix: mtm,%'),
-                count(*) FILTER (WHERE data LIKE 'table public.gr_many: UPDATE:%') FROM seen";
-    let counts = a.ask(1, counts);
+                count(*) FILTER (WHERE data LIKE 'message: % prefix: {KEPT_PREFIX},%'),
+                count(*) FILTER (WHERE data LIKE 'table public.gr_%: UPDATE:%') FROM seen"
+    );
+    let counts = a.ask(1, &counts);
     a.run(
         1,
         "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
          WHERE slot_name IN ('suite_groups', 'suite_read')",
     )?;
     result?;
-    let counts = counts?;
-    let (announced, changed) = counts.split_once(',').context("two numbers")?;
-    ensure!(changed.parse() == Ok(CLIENTS * rounds), "the WAL has {changed} updates");
-    announced.parse().context("a number")
+    let counts = counts?.split(',').map(str::parse).collect::<Result<Vec<i64>, _>>()?;
+    let [announced, kept, updates] = counts.try_into().ok().context("three numbers")?;
+    Ok(Decoded { announced, kept, updates })
+}
+
+/// No row is inserted on trial then. [`who_was_away_gets_all`] has those that are.
+fn upserts_that_meet_their_rows(a: &Arena) -> Result<()> {
+    grouped(a, || {
+        rows(a, "gr_met")?;
+        let upsert = |i| {
+            format!(
+                "INSERT INTO gr_met VALUES ({i}, 0) ON CONFLICT (id) DO UPDATE SET v = gr_met.v + 1"
+            )
+        };
+        let (rounds, commits) = (40, CLIENTS * 40);
+        let Decoded { announced, updates, .. } = decoded(a, "multimaster", rounds, upsert)?;
+        ensure!(updates == commits, "the WAL has {updates} updates");
+        ensure!(announced < commits * 9 / 10, "{announced} announcements for {commits} commits");
+        a.expect("SELECT sum(v) FROM gr_met", &commits.to_string())
+    })
+}
+
+/// Seven tables with serial keys are fourteen locks. Alone such a transaction is decided early, too.
+fn many_tables_are_decided_early(a: &Arena) -> Result<()> {
+    grouped(a, || {
+        let each = |sql: &str| (0..7).map(|i| sql.replace('#', &i.to_string())).collect::<String>();
+        a.run(1, &each("CREATE TABLE gr_wide#(id serial PRIMARY KEY);"))?;
+        let inserts = each("INSERT INTO gr_wide# DEFAULT VALUES;");
+        let Decoded { announced, kept, .. } = decoded(a, "multimaster", 40, |_| inserts.clone())?;
+        ensure!(kept == announced, "{kept} of {announced} announcements were decided early");
+        a.expect("SELECT count(*) FROM gr_wide6", &(CLIENTS * 40).to_string())
+    })
 }
 
 /// A row is locked on another node: the commit that needs it waits, those beside it do not.

@@ -172,12 +172,15 @@ pub enum Awaited {
 
 /// A few tables; the other places are 0.
 #[derive(Clone, Copy, Debug)]
-pub struct Locked([u32; 12]);
+pub struct Locked([u32; Self::MOST]);
 
 impl Locked {
+    /// As many as a crash may leave locked for one announcement.
+    pub const MOST: usize = 32;
+
     /// `None` if they are too many.
     pub fn new(tables: &[u32]) -> Option<Self> {
-        let mut few = Self([0; 12]);
+        let mut few = Self([0; Self::MOST]);
         few.0.get_mut(..tables.len())?.copy_from_slice(tables);
         Some(few)
     }

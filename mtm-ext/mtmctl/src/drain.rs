@@ -50,7 +50,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         left.parse().context("unexpected answer")
     };
     let step = Step::begin("telling load balancers");
-    drain("false")?;
+    // After an earlier run it may refuse clients already, and shall go on with that.
+    let is_drained = "SELECT status = 'online' AND NOT mtm.accepts_clients() FROM mtm.status()";
+    if node.one(is_drained, &[])? != "t" {
+        drain("false")?;
+    }
     std::thread::sleep(Duration::from_secs(options.notice));
     step.end();
     let step = Step::begin("waiting for clients to leave");

@@ -122,8 +122,14 @@ fn asked_over_http(a: &Arena) -> Result<()> {
     );
     client.run("INSERT INTO b_counted VALUES (1)")?;
     drop(client);
+    let from = std::fs::metadata(&three.log)?.len();
     let (gone, said) = mtmctl(&tool, &["drain", "3", &one, "--notice", "0"])?;
     ensure!(gone == Some(0), "{said}");
+    let log = std::fs::read(&three.log)?.split_off(usize::try_from(from)?);
+    ensure!(
+        !String::from_utf8_lossy(&log).contains("sends clients elsewhere"),
+        "it was open again"
+    );
     becomes(port, "/online", 503)?;
     becomes(port, "/online?draining=404", 404)?;
     let refused = three.connect_as(DATABASE, "client").err().context("a drained node serves")?;

@@ -6,6 +6,8 @@ use crate::progress::Step;
 use crate::server::{self, Server};
 use crate::sql::{self, Node};
 use anyhow::{Context, Result, bail, ensure};
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -69,7 +71,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         true => Ok(()),
         false => compare(&Node::new(&programs, own).with_extension()),
     };
-    let notes = match notes.filter(|notes| notes.own == own) {
+    // Those of the join that made the lost node are of no use for its successor.
+    let notes = match notes.filter(|notes| notes.own == own && notes.node != lost) {
         Some(notes) if is_expected(&from, &notes)? => notes,
         _ if !is_ours && is_member(&from, &programs, &own, lost.as_deref())? => {
             return compared(&own);
@@ -84,6 +87,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             server.refuse_shared_tablespaces()?;
             refuse_missing_settings(&from, &server)?;
             refuse_tablespaces(&from, &server)?;
+            from.node
+                .admits_base_backups()
+                .with_context(|| format!("node {} cannot be copied", from.id))?;
             begin(&from, &server, &data, own, options, is_ours)?
         }
     };
@@ -210,15 +216,36 @@ fn refuse_missing_settings(from: &Member, server: &Server) -> Result<()> {
 fn refuse_tablespaces(from: &Member, server: &Server) -> Result<()> {
     let places = "SELECT place FROM (SELECT pg_tablespace_location(oid) FROM pg_tablespace) t(place) \
          WHERE place LIKE '/%' ORDER BY place";
-    let places = from.node.ask(places, &[])?.into_iter().flatten();
-    let full: Vec<_> = places.filter(|place| !server.may_fill(Path::new(place))).collect();
+    let places = from.node.ask(places, &[])?.concat();
+    let full: Vec<_> = places
+        .iter()
+        .map(String::as_str)
+        .filter(|place| !server.may_fill(Path::new(place)))
+        .collect();
     ensure!(
         full.is_empty(),
         "the cluster has tablespaces, and their directories on this machine are not empty: {}; remove what is \
          in them if nothing of it is needed",
         full.join(", ")
     );
+    for place in places {
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&place);
+        made.with_context(|| format!("could not make the directory of tablespace \"{place}\""))?;
+    }
     Ok(())
+}
+
+/// Those of [`server::OF_ONE_SERVER`] that a copy would inherit.
+fn inherited(from: &Member, server: &Server) -> Result<Vec<server::Setting>> {
+    let copied = if server.has_settings()? { "/postgresql.auto.conf" } else { "/" };
+    // What needs a restart is not applied, and has an error.
+    let set = "SELECT name FROM pg_file_settings WHERE (applied OR error IS NOT NULL) AND setting NOT IN ('', 'off') \
+         AND starts_with(sourcefile, current_setting('data_directory') || :'copied')";
+    let set = from.node.ask(set, &[("copied", copied)])?.concat();
+    Ok(server::OF_ONE_SERVER
+        .into_iter()
+        .filter(|(name, _)| set.iter().any(|one| one.eq_ignore_ascii_case(name)))
+        .collect())
 }
 
 /// Everything up to a complete copy. What is in the data directory stays until the cluster has room, unless it
@@ -262,7 +289,14 @@ fn begin(
         notes.write(data)?;
         server.clear()?;
         let end = server.copy_from(&from.node)?;
-        server.configure(sql::port(&notes.own).as_deref())?;
+        let undone = inherited(from, server)?;
+        server.configure(sql::port(&notes.own).as_deref(), &undone)?;
+        for (name, value) in undone {
+            println!(
+                "{name} of node {} is not taken over: ALTER SYSTEM has set it to '{value}' here",
+                from.id
+            );
+        }
         notes.end = Some(end.clone());
         notes.write(data)?;
         Ok(end)

@@ -10,8 +10,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+/// A name and a value.
+pub(crate) type Setting = (&'static str, &'static str);
+
+/// What a copy must not inherit, and has instead. Its commits would wait for the copied node's standby, and a restore from
+/// that node's archive would follow the copy's timeline.
+pub(crate) const OF_ONE_SERVER: [Setting; 2] =
+    [("synchronous_standby_names", ""), ("archive_mode", "off")];
+
 /// How a copy ends its recovery where the node left off that was copied.
-const RECOVERY: [(&str, &str); 3] = [
+const RECOVERY: [Setting; 3] = [
     ("restore_command", "false"),
     ("recovery_target", "immediate"),
     ("recovery_target_action", "promote"),
@@ -298,10 +306,10 @@ impl Server {
         end.context("pg_basebackup did not say where the WAL ends")
     }
 
-    /// Lets the copy begin as the node's log left off, under the address that it is to have.
-    pub(crate) fn configure(&self, port: Option<&str>) -> Result<()> {
+    /// Lets the copy begin as the node's log left off, under the address and with the `own` settings that it is to have.
+    pub(crate) fn configure(&self, port: Option<&str>, own: &[Setting]) -> Result<()> {
         let mut text = String::from("\n# mtmctl join\n");
-        for (name, value) in RECOVERY {
+        for (name, value) in RECOVERY.iter().chain(own) {
             text.push_str(&format!("{name} = '{value}'\n"));
         }
         if let (Some(port), None) = (port, &self.debian) {

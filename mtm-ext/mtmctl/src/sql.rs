@@ -216,6 +216,25 @@ impl Node {
         }
     }
 
+    /// Connects as `pg_basebackup` does, for which `pg_hba.conf` has lines of its own. Such a session takes no SQL.
+    pub(crate) fn admits_base_backups(&self) -> Result<()> {
+        let mut command = Command::new(&self.psql);
+        let conninfo = with_replication(&self.conninfo, "true");
+        Self { conninfo, ..self.clone() }.connect(command.args([
+            "-X",
+            "-w",
+            "-c",
+            "IDENTIFY_SYSTEM",
+        ]));
+        let output = command
+            .output()
+            .with_context(|| format!("could not run \"{}\"", self.psql.display()))?;
+        if !output.status.success() {
+            bail!("{}", said(&String::from_utf8_lossy(&output.stderr)));
+        }
+        Ok(())
+    }
+
     /// The first column of the first row.
     pub(crate) fn one(&self, sql: &str, values: &[(&str, &str)]) -> Result<String> {
         let rows = self.ask(sql, values)?;
@@ -340,6 +359,11 @@ pub(crate) fn without_password(conninfo: &str) -> (String, Option<String>) {
 
 /// The same server and database, for logical replication.
 pub(crate) fn for_replication(conninfo: &str) -> String {
+    with_replication(conninfo, "database")
+}
+
+/// The same with this value of libpq's `replication`.
+fn with_replication(conninfo: &str, kind: &str) -> String {
     let begin = match conninfo {
         list if words(list).is_some() => format!("{list} "),
         name if !name.contains("://") => {
@@ -349,7 +373,7 @@ pub(crate) fn for_replication(conninfo: &str) -> String {
         uri if uri.contains('?') => format!("{uri}&"),
         uri => format!("{uri}?"),
     };
-    begin + "replication=database"
+    format!("{begin}replication={kind}")
 }
 
 /// Keywords, their values and how these are written; `None` if this is something else, such as a URI.

@@ -20,6 +20,8 @@ use std::time::Duration;
 checks!("mix_ups":
     a_working_node_is_not_overwritten,
     an_old_join_erases_no_server,
+    a_new_node_inherits_no_standby_or_archive,
+    a_node_is_replaced_only_if_it_can_be,
     a_shared_tablespace_is_not_emptied,
     a_copy_does_not_lead_to_its_node,
     two_moves_are_told_apart,
@@ -89,6 +91,54 @@ fn an_old_join_erases_no_server(a: &Arena) -> Result<()> {
     });
     new.discard()?;
     ensure!(tried? == "1", "its row is gone");
+    own.cluster.destroy()
+}
+
+/// Its commits would wait for ever, and a restore of the copied node would follow its timeline.
+fn a_new_node_inherits_no_standby_or_archive(a: &Arena) -> Result<()> {
+    let own = cluster(a, "inherited", 1)?;
+    let (tool, one, new) = (tool(a)?, own.cluster.node(1)?, spare(&own.cluster)?);
+    own.run(1, ROWS)?;
+    // Its own commits wait for nobody, as long as it does not read them.
+    for setting in ["synchronous_standby_names = 'behind_one'", "archive_mode = on"] {
+        own.run(1, &format!("ALTER SYSTEM SET {setting}"))?;
+    }
+    let mut joins = join(&tool, one, &new)?;
+    joins.args(["--no-compare", "--conninfo", &new.conninfo()]);
+    let tried = done(joins).and_then(|said| {
+        let session = new.connect()?.patience(PATIENCE);
+        let has = "SELECT current_setting('synchronous_standby_names') || current_setting('archive_mode')";
+        ensure!(session.one(has)? == "off", "it has inherited {}", session.one(has)?);
+        ensure!(said.contains("synchronous_standby_names") && said.contains("archive_mode"), "{said}");
+        Ok(session.run("INSERT INTO mu_rows VALUES (2)")?)
+    });
+    new.discard()?;
+    tried?;
+    own.cluster.destroy()
+}
+
+/// The nodes need no connections for base backups. And its own join may have left notes, which are of no use now.
+fn a_node_is_replaced_only_if_it_can_be(a: &Arena) -> Result<()> {
+    let own = cluster(a, "replaceable", 3)?;
+    let (tool, one, three) = (tool(a)?, own.cluster.node(1)?, own.cluster.node(3)?);
+    let (arguments, rules) =
+        (["--no-compare", "--overwrite", "--replace", "3"], one.data.join("pg_hba.conf"));
+    let admit = |text: &str| {
+        std::fs::write(&rules, text)?;
+        own.run(1, "SELECT pg_reload_conf()")
+    };
+    let before = std::fs::read_to_string(&rules)?;
+    admit(&format!("host replication all all reject\n{before}"))?;
+    is_refused(join(&tool, one, three)?, &arguments, "pg_hba.conf")?;
+    own.expect("SELECT count(*) FROM mtm.nodes()", "3")?;
+    admit(&before)?;
+    three.kill()?;
+    std::fs::remove_dir_all(&three.data)?;
+    std::fs::write(three.data.with_extension("join"), three.conninfo() + "\n3\n1\n0/1\n")?;
+    let mut replaces = join(&tool, one, three)?;
+    replaces.args(arguments);
+    let said = done(replaces)?;
+    ensure!(said.contains("node 4 is online"), "{said}");
     own.cluster.destroy()
 }
 

@@ -15,6 +15,7 @@ mod entry;
 pub mod flow_control;
 pub mod group;
 pub mod identity;
+pub mod inclusion;
 pub mod lock_manager;
 pub mod message;
 mod node;

@@ -40,6 +40,7 @@ const WHOSE: u8 = b'Q';
 const APPLICATION: u8 = b'N';
 const REFEREE: u8 = b'F';
 const DELAY: u8 = b'D';
+const PINNED: u8 = b'B';
 
 /// A message from one node to another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,6 +73,8 @@ pub enum Wire<'a> {
     Referee(u64),
     /// The sender catches up only if commits are delayed by so many microseconds ([`crate::flow_control`]).
     Delay(u64),
+    /// A new stream from the sender would decode so many bytes of its log again ([`crate::inclusion`]).
+    Pinned(u64),
 }
 
 impl<'a> Wire<'a> {
@@ -131,6 +134,10 @@ impl<'a> Wire<'a> {
                 out.push(DELAY);
                 Writer::new(out).u64(*us);
             }
+            Self::Pinned(bytes) => {
+                out.push(PINNED);
+                Writer::new(out).u64(*bytes);
+            }
             Self::Whose(gid) => {
                 out.push(WHOSE);
                 gid.encode(&mut Writer::new(out));
@@ -181,11 +188,15 @@ impl<'a> Wire<'a> {
                 r.finish()?;
                 Self::LockWait(gid, us)
             }
-            REFEREE | DELAY => {
+            REFEREE | DELAY | PINNED => {
                 let mut r = Reader::new(rest);
                 let number = r.u64()?;
                 r.finish()?;
-                if channel == REFEREE { Self::Referee(number) } else { Self::Delay(number) }
+                match channel {
+                    REFEREE => Self::Referee(number),
+                    DELAY => Self::Delay(number),
+                    _ => Self::Pinned(number),
+                }
             }
             ROW_LOCK => Self::RowLock(LockMessage::decode(rest)?),
             ADVISORY => Self::Advisory(AdvisoryMessage::decode(rest)?),
@@ -287,8 +298,9 @@ mod tests {
             9 if num.0 % 3 == 0 => Wire::Whose(gid),
             9 if num.0 % 3 == 1 => Wire::Unawaited(gid),
             9 => Wire::Application(gid, &parts.texts.0),
-            10 if num.0 % 3 == 0 => Wire::Referee(gid.xid.0),
-            10 if num.0 % 3 == 1 => Wire::Delay(gid.xid.0),
+            10 if num.0 % 4 == 0 => Wire::Referee(gid.xid.0),
+            10 if num.0 % 4 == 1 => Wire::Delay(gid.xid.0),
+            10 if num.0 % 4 == 2 => Wire::Pinned(gid.xid.0),
             10 => Wire::Alive(Lsn(gid.xid.0), Instant(num.0)),
             11 => Wire::Generation(generations::Message::Released(num)),
             12 => Wire::LockWait(gid, num.0),
@@ -421,8 +433,9 @@ mod tests {
             first(Wire::Unawaited(gid)),
             first(Wire::Referee(5)),
             first(Wire::Delay(6)),
+            first(Wire::Pinned(7)),
         ];
-        assert_eq!(all, *b"GPRLHWKAQNUFD");
+        assert_eq!(all, *b"GPRLHWKAQNUFDB");
         assert!(Wire::decode(b"").is_err() && Wire::decode(b"x").is_err());
     }
 

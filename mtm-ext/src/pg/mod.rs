@@ -44,6 +44,7 @@ pub mod segment;
 pub mod session;
 pub mod shmem;
 mod silence;
+pub mod slots;
 pub mod spi;
 pub mod sqlrun;
 pub mod sweep;

@@ -56,10 +56,10 @@ pub fn flush(lsn: Lsn) {
     unsafe { pg_sys::XLogFlush(lsn.0) }
 }
 
-/// Writes which transactions are running. A stream can begin to decode only at such a record.
-pub fn list_running() {
+/// Writes which transactions are running. A stream can begin to decode only at such a record. Returns its end.
+pub fn list_running() -> Lsn {
     // SAFETY: as the background writer does it: outside of a transaction, after recovery, with `wal_level = logical`.
-    unsafe { pg_sys::LogStandbySnapshot() };
+    Lsn(unsafe { pg_sys::LogStandbySnapshot() })
 }
 
 /// How far a standby has replayed it.

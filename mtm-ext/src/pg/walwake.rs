@@ -181,27 +181,6 @@ pub fn slot_is_for() -> Option<mtm_core::NodeId> {
     node.and_then(mtm_core::NodeId::new)
 }
 
-/// The process that has a node's slot.
-pub fn reader_of(node: mtm_core::NodeId) -> Option<i32> {
-    // SAFETY: an int is read at once.
-    let pid = unsafe { (&raw const (*slot_of(node)?).active_pid).read_volatile() };
-    (pid != 0).then_some(pid)
-}
-
-/// Up to where a node is done with this log.
-pub fn confirmed_by(node: mtm_core::NodeId) -> Option<Lsn> {
-    // SAFETY: an aligned position is read at once.
-    Some(Lsn(unsafe { (&raw const (*slot_of(node)?).data.confirmed_flush).read_volatile() }))
-}
-
-/// Slots stay in their places as long as the server runs.
-fn slot_of(node: mtm_core::NodeId) -> Option<*const pg_sys::ReplicationSlot> {
-    let name = std::ffi::CString::new(format!("mtm_slot_{node}")).ok()?;
-    // SAFETY: the server takes its lock for the search.
-    let slot = unsafe { pg_sys::SearchNamedReplicationSlot(name.as_ptr(), true) };
-    (!slot.is_null()).then_some(slot.cast_const())
-}
-
 /// A peer's stream is no synchronous standby, whatever `synchronous_standby_names` says: a peer confirms
 /// a commit once it is decided, and that would wait for the confirmation. Before the stream begins.
 pub fn is_no_standby() {

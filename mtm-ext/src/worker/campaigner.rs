@@ -1,8 +1,8 @@
 //! mtm-campaigner: the machine's clock, its durable record, and everything about generations:
 //! heartbeats, campaigns, who is heard, from whom to recover.
 
-use super::flow_control::FlowControl;
-use crate::pg::{bgworker, node_sessions, pipe, proc, shmem, sqlrun, wal, walwake, xact};
+use super::inclusion::{self, Inclusion};
+use crate::pg::{bgworker, node_sessions, pipe, proc, shmem, sqlrun, wal, xact};
 use crate::transaction::wal_records::LogRecord;
 use crate::{cluster, dmq, durable, guc, health, identity, machine};
 use core::num::NonZero;
@@ -28,12 +28,6 @@ const CHECKPOINT_PAUSE_US: u64 = 20_000;
 const CHECKPOINT_AGAIN_US: u64 = 20_000;
 /// Bytes of log between two syncpoints at least: an idle node shall write nothing.
 const LEAST_INTERVAL: u64 = 8192;
-/// A node that lacks no more than this asks to be included.
-const NEAR: u64 = 1 << 20;
-/// One that lacks the log of no more seconds than these will ask soon.
-const SOON: u64 = 15;
-/// Less log in a second is read again in no time.
-const BUSY: u64 = 128 * 1024;
 /// A member that is not ONLINE for so long, and so keeps all commits waiting, is left out.
 const RECOVERY_LIMIT_US: u64 = 10_000_000;
 /// The campaigner looks at its peers at least so often.
@@ -47,8 +41,7 @@ struct Campaigner {
     open: NodeSet,
     /// Those whose release prefers present members.
     prefer_members: NodeSet,
-    caught_up: bool,
-    flow_control: FlowControl,
+    inclusion: Inclusion,
     /// What the machine was told; an earlier campaigner may have told it something else.
     withdrawn: Option<bool>,
     housekeeping: Instant,
@@ -84,8 +77,7 @@ pub fn run() {
         connected: NodeSet::EMPTY,
         open: NodeSet::EMPTY,
         prefer_members: NodeSet::EMPTY,
-        caught_up: false,
-        flow_control: FlowControl::default(),
+        inclusion: Inclusion::default(),
         withdrawn: None,
         housekeeping: now,
         checkpoint: now.plus_us(CHECKPOINT_US),
@@ -293,33 +285,17 @@ impl Campaigner {
         // The log of a clone begins at its birth (specs/adr/0112).
         let usable = usable.difference(header.strangers_set());
         // It stays the same one while it can be reached (specs/adr/0105).
-        let donor = old.filter(|old| usable.contains(*old)).or_else(|| usable.lowest());
+        let mut donor = old.filter(|old| usable.contains(*old)).or_else(|| usable.lowest());
+        if status == StatusInGeneration::Dead {
+            donor = donor.map(|donor| self.inclusion.best_donor(donor, usable));
+        }
         let generation = header.replay_generation.swap(num.0, Ordering::AcqRel);
         let number = donor.map_or(0, |donor| u32::from(donor.get()));
         let before = header.replay_from.swap(number, Ordering::AcqRel);
         if before != number || (number != 0 && generation != num.0) {
             machine::wake_receivers();
         }
-        self.ask_to_be_included(status, donor);
-    }
-
-    fn ask_to_be_included(&mut self, status: StatusInGeneration, donor: Option<NodeId>) {
-        let near = |peer: &NodeId| {
-            let state = shmem::peer(*peer);
-            let end = state.log_end.load(Ordering::Acquire);
-            end != 0 && end.saturating_sub(state.received_lsn.load(Ordering::Acquire)) <= NEAR
-        };
-        let replays = |donor: NodeId| shmem::peer(donor).replaying.load(Ordering::Acquire) != 0;
-        let donor = donor.filter(|donor| status == StatusInGeneration::Dead && replays(*donor));
-        let caught_up =
-            donor.is_some() && cluster::connected().without(self.me).iter().all(|peer| near(&peer));
-        // Nobody waits for a node that would stay out anyway.
-        let returns_by = donor.filter(|_| !health::is_unfit());
-        self.flow_control.turn(returns_by.map(|donor| (donor, near(&donor))));
-        if caught_up != self.caught_up {
-            self.caught_up = caught_up;
-            machine::generation(Generation::CaughtUp(caught_up));
-        }
+        self.inclusion.turn(status, donor);
     }
 
     fn keep_house(&mut self) {
@@ -332,7 +308,7 @@ impl Campaigner {
             self.write_syncpoint(forgotten, &stragglers);
         }
         let before = core::mem::replace(&mut self.log_end, end);
-        prepare_for_newcomers(end, end.0.saturating_sub(before.0));
+        inclusion::prepare_for_newcomers(before, end);
     }
 
     fn write_syncpoint(&mut self, forgotten: Below, stragglers: &[Gid]) {
@@ -381,18 +357,6 @@ impl Campaigner {
         {
             proc::wake(replayer);
         }
-    }
-}
-
-/// A node that is included begins its streams anew, and commits wait while they read old log again: from the last list of
-/// running transactions on, which the server writes only every 15 s. The log has `grown` to this `end` in a second.
-fn prepare_for_newcomers(end: Lsn, grown: u64) {
-    let comes_soon = |node| {
-        let left = walwake::confirmed_by(node).map(|confirmed| end.0.saturating_sub(confirmed.0));
-        cluster::is_linked(node) && left.is_some_and(|left| left / grown <= SOON)
-    };
-    if grown > BUSY && shmem::header().left_out_set().iter().any(comes_soon) {
-        wal::list_running();
     }
 }
 

@@ -193,6 +193,9 @@ pub fn take(from: NodeId, message: &Wire<'_>) {
         }
         Wire::Referee(name) => shmem::peer(from).referee.store(*name, Ordering::Release),
         Wire::Delay(us) => catchup_delay::take_request(from, *us),
+        Wire::Pinned(bytes) => {
+            shmem::peer(from).pinned.store(bytes.saturating_add(1), Ordering::Release)
+        }
         Wire::Whose(gid) => {
             let application = shmem::node(|state| state.recent.application_of(*gid));
             let mut bytes = Vec::new();

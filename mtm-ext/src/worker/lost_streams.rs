@@ -3,7 +3,7 @@
 
 use super::smart_shutdown;
 use crate::cluster;
-use crate::pg::{proc, shmem, walwake};
+use crate::pg::{proc, shmem, slots};
 use core::time::Duration;
 use mtm_core::NodeId;
 
@@ -21,7 +21,7 @@ pub(super) fn end() {
         |node: &NodeId| header.left_out_set().contains(*node) || cluster::is_silent(*node);
     let lost: Vec<_> = header.peers_set().iter().filter(is_lost).collect();
     for _ in 0..SIGNALS {
-        let readers: Vec<_> = lost.iter().copied().filter_map(walwake::reader_of).collect();
+        let readers: Vec<_> = lost.iter().copied().filter_map(slots::reader_of).collect();
         if readers.is_empty() {
             return;
         }

@@ -11,6 +11,7 @@ mod finish_prepared;
 mod flow_control;
 mod health;
 mod inbox;
+mod inclusion;
 mod lost_streams;
 mod monitor;
 mod open_transactions;

@@ -11,8 +11,8 @@ use crate::pg::bgworker;
 use crate::pg::conn::{Conn, ConnError, CopyIn, REQUIRE_EXTENSION};
 use crate::pg::connecting::{Opening, Progress};
 use crate::pg::proc;
-use crate::pg::shmem;
 use crate::pg::waitset::{WaitSet, Watch};
+use crate::pg::{shmem, slots};
 use crate::requirements::SERVER;
 use crate::{durable, guc, identity};
 use core::sync::atomic::Ordering;
@@ -257,6 +257,13 @@ fn pump(node: NodeId, link: &mut Link, set: &WaitSet) -> Result<(), ConnError> {
         if header.peers_set().len() == 1 && identity::of_protocol(Protocol::THIRD).contains(node) {
             message.clear();
             Wire::Referee(header.referee.load(Ordering::Acquire)).encode(&mut message);
+            link.outgoing.push(&message);
+        }
+        if header.left_out_set().contains(node)
+            && identity::of_protocol(Protocol::THIRD).contains(node)
+        {
+            message.clear();
+            Wire::Pinned(slots::pinned()).encode(&mut message);
             link.outgoing.push(&message);
         }
         let delay_us = header.wanted_delay_us.load(Ordering::Acquire);

@@ -15,12 +15,16 @@ checks!("catching_up":
     who_replays_slowly_gains_on_the_writers,
     who_is_included_keeps_its_stream,
     what_was_missed_waits_on_the_donor,
+    who_lacks_little_but_is_slow_stays_out,
+    an_open_transaction_makes_another_node_the_donor,
 );
 
 /// Says how long the index takes. A custom setting would travel with the rows.
 const PAUSE: &str = "vacuum_cost_delay";
 /// 4 kB of log, in a table without a key: one process replays that.
 const WIDE: &str = "INSERT INTO up_wide VALUES (repeat('x', 1900)), (repeat('y', 1900))";
+/// Transactions of so many bytes are replayed in parallel.
+const FOR_WORKERS: u32 = 1500;
 
 fn configure(a: &Arena, id: usize, name: &str, value: &str) -> Result<()> {
     a.cluster.node(id)?.configure(&[(name.to_owned(), value.to_owned())])
@@ -57,11 +61,11 @@ fn slowly<R>(a: &Arena, table: &str, ms: u32, work: impl FnOnce() -> Result<R>) 
     Ok(result)
 }
 
-/// So many transactions that are large enough to be replayed in parallel.
-fn commit_for_workers(a: &Arena, table: &str, n: u32) -> Result<()> {
+/// So many transactions of one row with so many `bytes`.
+fn commit_each(a: &Arena, table: &str, n: u32, bytes: u32) -> Result<()> {
     a.on(1)?.patience(BACK_WITHIN).run(&format!(
         "DO $$ BEGIN FOR id IN 1..{n} LOOP
-           INSERT INTO {table} VALUES (id, repeat('x', 1500)); COMMIT; END LOOP; END $$"
+           INSERT INTO {table} VALUES (id, repeat('x', {bytes})); COMMIT; END LOOP; END $$"
     ))?;
     Ok(())
 }
@@ -107,7 +111,7 @@ fn who_is_included_keeps_its_stream(a: &Arena) -> Result<()> {
     let donors = [a.cluster.node(1)?, a.cluster.node(2)?];
     let from = donors.map(|donor| std::fs::metadata(&donor.log).map_or(0, |log| log.len()));
     slowly(a, "up_keeps", 50, || {
-        commit_for_workers(a, "up_keeps", 200)?;
+        commit_each(a, "up_keeps", 200, FOR_WORKERS)?;
         a.cluster.node(3)?.start()?;
         all_online(a)
     })?;
@@ -124,13 +128,72 @@ fn who_is_included_keeps_its_stream(a: &Arena) -> Result<()> {
     Ok(())
 }
 
+/// A few kB of log, and six seconds of work. All commits would wait for that.
+fn who_lacks_little_but_is_slow_stays_out(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let replayed = slowly(a, "up_little", 100, || {
+        commit_each(a, "up_little", 60, 0)?;
+        let one = admin(a, 1)?;
+        a.cluster.node(3)?.start()?;
+        until("node 3 is a member", BACK_WITHIN, || {
+            Ok((one.one("SELECT 3 = ANY (gen_members) FROM mtm.status()")? == "t").then_some(()))
+        })?;
+        Ok(admin(a, 3)?.one("SELECT count(*) FROM up_little")?.parse::<u32>()?)
+    })?;
+    ensure!(replayed >= 40, "it was included with {replayed} of 60 rows");
+    Ok(())
+}
+
+/// The donor's stream begins anew while its commits wait, and reads from where the oldest open transaction began.
+fn an_open_transaction_makes_another_node_the_donor(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    const IS_SHORT: &str = "SELECT pg_current_wal_lsn() - max(restart_lsn) < 1e7 FROM pg_replication_slots \
+                            WHERE slot_type = 'logical'";
+    const IS_OLDER: &str = "SELECT backend_start < (SELECT max(since) FROM mtm.generations) FROM pg_stat_activity \
+                            JOIN pg_replication_slots ON active_pid = pid WHERE slot_name = 'mtm_slot_3'";
+    for id in [1, 2] {
+        until("its streams would begin lately", BACK_WITHIN, || {
+            admin(a, id)?.run("CHECKPOINT")?;
+            Ok((a.ask(id, IS_SHORT)? == "t").then_some(()))
+        })?;
+    }
+    slowly(a, "up_open", 100, || {
+        commit_each(a, "up_open", 100, 0)?;
+        a.cluster.node(3)?.start()?;
+        let donor = until("node 3 has a donor", BACK_WITHIN, || {
+            Ok(Some(
+                admin(a, 3)?
+                    .one("SELECT id FROM mtm.nodes() WHERE receiver_mode = 'recovery'")?
+                    .parse()?,
+            ))
+        })?;
+        let (job, boss) = (a.on(donor)?, admin(a, donor)?);
+        job.run("BEGIN; INSERT INTO up_open VALUES (0)")?;
+        for _ in 0..10 {
+            boss.run("SELECT pg_logical_emit_message(false, 'a check', ''), pg_switch_wal()")?;
+        }
+        all_online(a)?;
+        job.run("COMMIT")?;
+        ensure!(
+            boss.one(IS_OLDER)? == "t",
+            "the stream of node {donor} began when node 3 was a member"
+        );
+        Ok(())
+    })?;
+    a.expect("SELECT count(*) FROM up_open", "101")
+}
+
 /// While workers are busy, the receiver takes no more of the stream than it has room for.
 fn what_was_missed_waits_on_the_donor(a: &Arena) -> Result<()> {
     if a.cluster.kind != Kind::Multimaster {
         return Ok(());
     }
     let most = slowly(a, "up_waits", 20, || {
-        commit_for_workers(a, "up_waits", 2_000)?;
+        commit_each(a, "up_waits", 2_000, FOR_WORKERS)?;
         a.run(1, "INSERT INTO up_wide SELECT repeat('x', 1900) FROM generate_series(1, 40000)")?;
         a.cluster.node(3)?.start()?;
         let (three, mut most) = (admin(a, 3)?, 0);

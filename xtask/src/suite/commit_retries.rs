@@ -6,7 +6,7 @@ use super::failover::all_online;
 use crate::session::SqlError;
 use crate::wait::until;
 use anyhow::{Result, ensure};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 checks!("commit_retries": clients_do_not_notice_a_lost_node, nor_one_that_returns_slowly);
 
@@ -95,7 +95,7 @@ fn nor_one_that_returns_slowly(a: &Arena) -> Result<()> {
         1,
         &format!(
             "CREATE FUNCTION cr_slow(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
-               PERFORM pg_sleep(n) WHERE current_setting('port') = '{}'; RETURN n; END $$;
+               PERFORM pg_sleep(8) WHERE current_setting('port') = '{}'; RETURN n; END $$;
              CREATE TABLE cr_missed(id int PRIMARY KEY); CREATE INDEX ON cr_missed(cr_slow(id));
              CREATE TABLE cr_under_way(id int PRIMARY KEY)",
             three.port
@@ -103,20 +103,26 @@ fn nor_one_that_returns_slowly(a: &Arena) -> Result<()> {
     )?;
     three.kill()?;
     super::failover::go_on_without(a, 3)?;
-    // So little is missing that it joins at once. It is given up after ten seconds.
-    for seconds in [7, 8] {
-        a.run(1, &format!("INSERT INTO cr_missed VALUES ({seconds})"))?;
+    // So little log is missing that it tries after a minute, slow as it is. It is given up after ten seconds.
+    for id in 0..10 {
+        a.run(1, &format!("INSERT INTO cr_missed VALUES ({id})"))?;
     }
-    let (client, holder) = (a.on(1)?, super::failing::admin(a, 2)?);
+    let (client, holder) = (a.on(1)?.patience(3 * WITHIN), super::failing::admin(a, 2)?);
     holder.run("BEGIN; LOCK cr_under_way")?;
     let (committed, joined) = Arena::both(
         || client.run("BEGIN; INSERT INTO cr_under_way VALUES (1); COMMIT"),
         move || {
             let says =
-                |query| until(query, WITHIN, || Ok((holder.one(query)? == "t").then_some(())));
+                |query| until(query, 2 * WITHIN, || Ok((holder.one(query)? == "t").then_some(())));
             let waits = says("SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)");
+            let began = Instant::now();
             three.start()?;
-            waits.and_then(|()| says("SELECT 3 = ANY (gen_members) FROM mtm.status()"))
+            waits.and_then(|()| says("SELECT 3 = ANY (gen_members) FROM mtm.status()"))?;
+            ensure!(
+                began.elapsed() > WITHIN / 2,
+                "node 3 has asked before it had replayed anything"
+            );
+            Ok(())
         },
     );
     super::failing::all_are_online(a)?;

@@ -37,6 +37,7 @@ pub const LONG: &[&str] = &[
     "addresses::names_nobody_can_look_up",
     "backups::dumped_and_loaded",
     "balancing::behind_pgbouncer",
+    "catching_up::an_open_transaction_makes_another_node_the_donor",
     "catching_up::what_was_missed_waits_on_the_donor",
     "catching_up::who_is_included_keeps_its_stream",
     "changed_names::values_that_cannot_be_written",

@@ -42,6 +42,8 @@ pub struct Peer {
     pub unheard: AtomicU32,
     /// End of its flushed log as it said last.
     pub log_end: AtomicU64,
+    /// One more than the bytes that a new stream from it would decode again; 0 if it has not said that.
+    pub pinned: AtomicU64,
     /// By how long it has asked last that commits are delayed, in us.
     pub delay_us: AtomicU64,
     /// When that was; monotonic us, 0 if never.
@@ -92,7 +94,7 @@ impl Peer {
             known.store(0, Ordering::Release);
         }
         let places = [&self.log_end, &self.received_lsn, &self.finished_lsn];
-        let others = [&self.server, &self.last_heard_us, &self.last_linked_us];
+        let others = [&self.pinned, &self.server, &self.last_heard_us, &self.last_linked_us];
         for known in places.into_iter().chain(others) {
             known.store(0, Ordering::Release);
         }

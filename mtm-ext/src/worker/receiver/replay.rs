@@ -37,6 +37,8 @@ impl Receiver {
     }
 
     fn replay(&mut self, conn: &mut Conn, replay: &mut Replay) -> Result<(), ConnError> {
+        // The ordinary stream before this one has passed over what is to be replayed.
+        replay.report();
         shmem::peer(self.origin).replaying.store(1, Ordering::Release);
         while recovers_from(self.origin) && !bgworker::is_asked_to_end() && !self.is_renewed() {
             bgworker::handle_signals();

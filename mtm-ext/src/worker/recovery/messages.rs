@@ -59,8 +59,11 @@ impl Replay {
 
     /// The peer has sent everything up to here.
     pub fn reached(&mut self, lsn: Lsn) {
-        if self.incoming.is_none() && self.events.is_empty() {
-            self.lineup.pass(lsn);
+        match self.events.back_mut() {
+            _ if self.incoming.is_some() => {}
+            None => self.lineup.pass(lsn),
+            Some((last, Event::Place)) => *last = lsn.max(*last),
+            Some(_) => self.events.push_back((lsn, Event::Place)),
         }
     }
 

@@ -53,6 +53,8 @@ enum Event {
     Safe(GenNum, Vec<(Gid, bool)>),
     /// The donor has announced this transaction of its own.
     Announced(Gid),
+    /// Nothing more up to here.
+    Place,
 }
 
 /// A transaction that is committed on the donor.
@@ -181,7 +183,8 @@ impl Replay {
         !self.collect()
     }
 
-    fn report(&self) {
+    /// Tells the other processes how far it is.
+    pub fn report(&self) {
         let (peer, done) = (shmem::peer(self.donor), self.lineup.done());
         peer.received_lsn.store(done.0, Ordering::Release);
         peer.finished_lsn.store(done.0, Ordering::Release);
@@ -265,7 +268,7 @@ impl Replay {
             event => event,
         };
         // Everything before it must be finished, not only begun.
-        let alone = !matches!(event, Event::Announced(_));
+        let alone = !matches!(event, Event::Announced(_) | Event::Place);
         if alone && !self.lineup.is_empty() {
             return Some(event);
         }
@@ -273,7 +276,7 @@ impl Replay {
             self.lineup.flush();
         }
         let done = match &event {
-            Event::Commit(_) => true,
+            Event::Commit(_) | Event::Place => true,
             Event::Forgotten(below, stragglers) => self.syncpoint(below, stragglers),
             Event::Safe(num, held) => self.parallel_safe(*num, held),
             Event::Announced(gid) => Self::may_pass(gid),

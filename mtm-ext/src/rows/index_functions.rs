@@ -103,22 +103,32 @@ unsafe fn is_harmless_itself(node: *mut Node) -> bool {
             }
             NodeTag::T_OpExpr => {
                 let call = &*node.cast::<pg_sys::OpExpr>();
-                Some((call.opfuncid, call.inputcollid, call.args))
+                Some((function_of(call.opno, call.opfuncid), call.inputcollid, call.args))
             }
             NodeTag::T_ScalarArrayOpExpr => {
                 let call = &*node.cast::<pg_sys::ScalarArrayOpExpr>();
-                Some((call.opfuncid, call.inputcollid, call.args))
+                Some((function_of(call.opno, call.opfuncid), call.inputcollid, call.args))
             }
             _ => None,
         };
         let cannot_fail = |(function, collation, arguments): (Oid, Oid, *mut pg_sys::List)| {
             let is_text = |one: *mut Node| pg_sys::type_is_collatable(pg_sys::exprType(one));
-            let is_servers = (1..pg_sys::FirstGenbkiObjectId).contains(&function.to_u32());
             (HARMLESS.contains(&function.to_u32())
-                || is_servers && pg_sys::get_func_leakproof(function))
+                || is_servers(function) && pg_sys::get_func_leakproof(function))
                 && (collation != pg_sys::InvalidOid
                     || !elements(arguments).into_iter().any(is_text))
         };
         types::has_servers_functions(pg_sys::exprType(node)) && call.is_none_or(cannot_fail)
     }
+}
+
+/// Whether a function or an operator has come with the server.
+fn is_servers(object: Oid) -> bool {
+    (1..pg_sys::FirstGenbkiObjectId).contains(&object.to_u32())
+}
+
+/// What is called for an operator with this `function`; 0 if that is not known. Under NOT the server calls the negator's,
+/// which a user can give his operator at any time.
+fn function_of(operator: Oid, function: Oid) -> Oid {
+    if is_servers(operator) { function } else { pg_sys::InvalidOid }
 }

@@ -212,9 +212,12 @@ fn none_is_needed_for_common_indexes(a: &Arena) -> Result<()> {
          CREATE UNIQUE INDEX ON aw_users(lower(email)) WHERE deleted_at IS NULL;
          CREATE INDEX ON aw_users(id) WHERE kind IN ('a', 'b') AND NOT is_active OR id > 5;
          CREATE INDEX ON aw_users((data->'a'->>'b'), coalesce(kind, '')) WHERE state IN ('new', 'done');
-         CREATE FUNCTION aw_less(int, int) RETURNS bool IMMUTABLE LEAKPROOF LANGUAGE plpgsql
-           AS $$ BEGIN RETURN $1 < $2; END $$;
+         CREATE ROLE aw_indexer; ALTER TABLE aw_users OWNER TO aw_indexer;
+         CREATE FUNCTION aw_less(int, int) RETURNS bool IMMUTABLE LEAKPROOF LANGUAGE plpgsql AS $$ BEGIN
+           ASSERT inet_client_addr() IS NOT NULL OR session_user = 'aw_indexer', 'it is not confined';
+           RETURN $1 < $2; END $$;
          CREATE OPERATOR <<< (FUNCTION = aw_less, LEFTARG = int, RIGHTARG = int);
+         CREATE OPERATOR >>= (FUNCTION = int4ge, LEFTARG = int, RIGHTARG = int, NEGATOR = <<<);
          CREATE DOMAIN aw_bounded AS int CHECK (aw_less(VALUE, 1000000))",
     )?;
     let insert = "INSERT INTO aw_users(email, kind, state, data, is_active)
@@ -230,9 +233,12 @@ fn none_is_needed_for_common_indexes(a: &Arena) -> Result<()> {
         "(id) WHERE kind = 'a' AND aw_less(id, 5)",
         "(id) WHERE id <<< 5",
         "(id) WHERE id <<< ANY ('{1, 2}')",
+        // The server turns these into calls of the negator.
+        "(id) WHERE NOT id >>= 5",
+        "(id) WHERE NOT id >>= ANY ('{1, 2}')",
         "(coalesce(id::aw_bounded, 0))",
     ] {
-        a.run(1, &format!("CREATE INDEX aw_calls ON aw_users{index}"))?;
+        a.run(1, &format!("TRUNCATE aw_users; CREATE INDEX aw_calls ON aw_users{index}"))?;
         // The first one has the catalogs to read, which is slow.
         for _ in 0..3 {
             ensure!(!is_applied_in_place(a, insert)?, "the receiver has computed {index}");

@@ -43,7 +43,7 @@ fn two_roles(a: &Arena, alice: &str, bob: &str) -> Result<()> {
         a.run(1, &format!("ALTER ROLE {name} SET search_path = {name}"))?;
     }
     session_of(a, 1, alice)?.run(&format!(
-        "CREATE TABLE theirs(id int PRIMARY KEY, mail text); CREATE UNIQUE INDEX ON theirs(lower(mail));
+        "CREATE TABLE theirs(id int PRIMARY KEY, mail text); CREATE UNIQUE INDEX ON theirs(lower(mail || ''));
          GRANT USAGE ON SCHEMA {alice} TO {bob}; GRANT SELECT, INSERT ON theirs TO {bob}"
     ))?;
     Ok(())

@@ -71,8 +71,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         true => Ok(()),
         false => compare(&Node::new(&programs, own).with_extension()),
     };
-    // Those of the join that made the lost node are of no use for its successor.
-    let notes = match notes.filter(|notes| notes.own == own && notes.node != lost) {
+    let is_outdated = |notes: &Notes| lost.as_deref().is_some_and(|lost| notes.have_made(lost));
+    let notes = match notes.filter(|notes| notes.own == own && !is_outdated(notes)) {
         Some(notes) if is_expected(&from, &notes)? => notes,
         _ if !is_ours && is_member(&from, &programs, &own, lost.as_deref())? => {
             return compared(&own);
@@ -258,10 +258,11 @@ fn begin(
     options: &Options,
     is_ours: bool,
 ) -> Result<Notes> {
-    let mut notes = Notes { own, ..Notes::default() };
+    let replaces = options.replace.map(|id| id.to_string());
+    let mut notes = Notes { own, replaces, ..Notes::default() };
     // A lost node's address is known to nobody once it is out.
     notes.write(data)?;
-    if let Some(lost) = options.replace.map(|id| id.to_string()).as_deref() {
+    if let Some(lost) = notes.replaces.as_deref() {
         let is_member = "SELECT count(*) FROM mtm.nodes() WHERE id = :'id'::int";
         if from.node.one(is_member, &[("id", lost)])? != "0" {
             check_replacement(from, lost, &notes.own)?;

@@ -18,6 +18,8 @@ pub(crate) struct Notes {
     pub(crate) copied: Option<String>,
     /// Where that one's log ended when the copy was complete.
     pub(crate) end: Option<String>,
+    /// The node in whose place it comes. It may get that one's number.
+    pub(crate) replaces: Option<String>,
 }
 
 /// A file beside the data directory, whose path has no slash at its end.
@@ -47,13 +49,18 @@ impl Notes {
         let mut lines = text.lines().map(str::to_owned);
         let own = lines.next().unwrap_or_default();
         let mut next = || lines.next().filter(|line| !line.is_empty());
-        Self { own, node: next(), copied: next(), end: next() }
+        Self { own, node: next(), copied: next(), end: next(), replaces: next() }
     }
 
     fn text(&self) -> String {
-        let rest = [&self.node, &self.copied, &self.end];
+        let rest = [&self.node, &self.copied, &self.end, &self.replaces];
         let rest = rest.map(|value| value.as_deref().unwrap_or_default());
         format!("{}\n{}\n", self.own.replace('\n', " "), rest.join("\n"))
+    }
+
+    /// Whether they are of the join that has made this node, and so of no use for its successor.
+    pub(crate) fn have_made(&self, lost: &str) -> bool {
+        self.node.as_deref() == Some(lost) && self.replaces.as_deref() != Some(lost)
     }
 
     /// Replaces them. They may hold a password.
@@ -92,5 +99,13 @@ mod tests {
         assert_eq!(Notes::parse(&notes.text()), notes);
         notes.end = some("0/12D357F0");
         assert_eq!(Notes::parse(&notes.text()), notes);
+    }
+
+    #[test]
+    fn a_successor_with_the_same_number_goes_on() {
+        let of_its_join = Notes::parse("host=a\n3\n1\n0/1\n");
+        assert!(of_its_join.have_made("3") && !of_its_join.have_made("2"));
+        let of_its_successor = Notes { replaces: Some("3".to_owned()), ..of_its_join };
+        assert!(!Notes::parse(&of_its_successor.text()).have_made("3"));
     }
 }

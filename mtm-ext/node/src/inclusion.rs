@@ -9,7 +9,7 @@ use mtm_core::{Instant, Lsn, NodeId};
 const NEAR_BYTES: u64 = 1 << 20;
 /// Nor is one near that takes longer to get to where the peer's log ended.
 const NEAR_US: u64 = 2_000_000;
-/// The first pause of a [`Backoff`], and the longest.
+/// The first pause between two tries or two donors, and the longest.
 const FIRST_PAUSE_US: u64 = 60_000_000;
 const LONGEST_PAUSE_US: u64 = 3_600_000_000;
 /// For how long a node that is not fast enough asks all the same.
@@ -60,51 +60,41 @@ impl Lag {
     }
 }
 
-/// Pauses that double.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Backoff {
-    until: Option<Instant>,
-    pause_us: u64,
-}
-
-impl Backoff {
-    fn begin(&mut self, now: Instant) {
-        self.pause_us = (self.pause_us * 2).clamp(FIRST_PAUSE_US, LONGEST_PAUSE_US);
-        self.until = Some(now.plus_us(self.pause_us));
-    }
+/// The pause that follows so many others.
+fn pause_us(before: u32) -> u64 {
+    FIRST_PAUSE_US.saturating_mul(2_u64.saturating_pow(before)).min(LONGEST_PAUSE_US)
 }
 
 /// One return of a node, until it is online.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Return {
-    /// Until it asks though it is slow.
-    tries: Backoff,
-    /// Until it may take another donor again.
-    switches: Backoff,
+    /// When it was found slow, if that was the last look.
+    slow_at: Option<Instant>,
+    /// For how long it has been slow since the last try, in all.
+    slow_us: u64,
+    /// How often it has asked all the same, and until when it does.
+    tries: u32,
+    tries_until: Instant,
+    /// How often it has taken another donor, and from when on it may again.
+    switches: u32,
+    switches_from: Instant,
 }
 
 impl Return {
     /// Whether to ask, at this `distance` from the farthest peer. Who stays slow tries now and then: he may never be faster,
     /// and yet fast enough once the others wait for him.
     pub fn asks(&mut self, now: Instant, distance: Distance) -> bool {
-        match (distance, self.tries.until) {
-            (Distance::Near, _) => true,
-            (Distance::Far, _) => {
-                self.tries.until = None;
-                false
-            }
-            (Distance::Slow, Some(until)) if now.since(until) <= TRY_US => now >= until,
-            (Distance::Slow, Some(_)) => {
-                self.tries.begin(now);
-                false
-            }
-            (Distance::Slow, None) => {
-                // The same pause as before: there was no try.
-                self.tries.pause_us /= 2;
-                self.tries.begin(now);
-                false
-            }
+        let before = self.slow_at.take();
+        if distance != Distance::Slow {
+            return distance == Distance::Near;
         }
+        self.slow_at = Some(now);
+        self.slow_us += before.map_or(0, |before| now.since(before));
+        if self.slow_us >= pause_us(self.tries) {
+            (self.slow_us, self.tries_until) = (0, now.plus_us(TRY_US));
+            self.tries += 1;
+        }
+        now < self.tries_until
     }
 
     /// Which of `others` to take in the place of a donor whose streams would decode so many `pinned` bytes again. Each comes
@@ -117,8 +107,9 @@ impl Return {
     ) -> Option<NodeId> {
         let (best, least) = others.min_by_key(|(_, pinned)| *pinned)?;
         let pays = pinned > least.saturating_mul(PINNED_FACTOR).saturating_add(PINNED_BYTES);
-        (pays && self.switches.until.is_none_or(|until| now >= until)).then(|| {
-            self.switches.begin(now);
+        (pays && now >= self.switches_from).then(|| {
+            self.switches_from = now.plus_us(pause_us(self.switches));
+            self.switches += 1;
             best
         })
     }

@@ -1,7 +1,7 @@
 //! When a node asks to be included: not while all would wait for it, and yet in the end.
 
 use mtm_core::{Instant, Lsn, NodeId};
-use mtm_node::inclusion::{Lag, Return};
+use mtm_node::inclusion::{Distance, Lag, Return};
 
 const MB: u64 = 1 << 20;
 const LOOK_MS: usize = 200;
@@ -53,13 +53,25 @@ fn who_stays_slow_tries_ever_more_seldom() {
     let all = asks(500, |ms| (1000 + ms, 9000 + ms));
     let tries: Vec<_> =
         all.chunk_by(|a, b| b - a == LOOK_MS as u64).map(|one| one[0] / 1000).collect();
-    assert_eq!(tries, [60, 183, 426]);
+    assert_eq!(tries, [60, 180, 420]);
 }
 
 #[test]
-fn being_far_meanwhile_makes_no_pause_longer() {
-    let log = |ms: u64| (1000, if ms < 10_000 && ms % 2000 < 1000 { 9 * MB } else { 9000 });
-    assert_eq!(asks(100, log).first(), Some(&69_000));
+fn so_does_one_who_is_included_and_left_out_again() {
+    let (mut back, mut tries) = (Return::default(), Vec::new());
+    for s in 0..500 {
+        let is_member = tries.last().is_some_and(|last| s < last + 10);
+        if back.asks(at(s * 1000), if is_member { Distance::Far } else { Distance::Slow }) {
+            tries.push(s);
+        }
+    }
+    assert_eq!(tries, [60, 190, 440]);
+}
+
+#[test]
+fn bursts_of_log_put_no_try_off_for_ever() {
+    let log = |ms: u64| (1000, if ms % 20_000 < 1000 { 9 * MB } else { 9000 });
+    assert!(asks(100, log).first().is_some_and(|ms| (60_000..70_000).contains(ms)));
 }
 
 #[test]

@@ -110,10 +110,15 @@ fn who_is_included_keeps_its_stream(a: &Arena) -> Result<()> {
     }
     let donors = [a.cluster.node(1)?, a.cluster.node(2)?];
     let from = donors.map(|donor| std::fs::metadata(&donor.log).map_or(0, |log| log.len()));
-    slowly(a, "up_keeps", 50, || {
-        commit_each(a, "up_keeps", 200, FOR_WORKERS)?;
-        a.cluster.node(3)?.start()?;
-        all_online(a)
+    // It enters that generation when what is under way is done, and something mostly is.
+    let plan =
+        Plan { clients: 1, pause: Duration::from_millis(110), ..Plan::new("up_keeps", &[1]) };
+    slowly(a, "up_keeps", 100, || {
+        under_load(a, &plan, |load| {
+            load.goes_on(&[1], 3, BACK_WITHIN)?;
+            a.cluster.node(3)?.start()?;
+            all_online(a)
+        })
     })?;
     let begun = "START_REPLICATION SLOT \"mtm_slot_3\"";
     let mut streams = 0;

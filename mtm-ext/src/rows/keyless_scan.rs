@@ -120,6 +120,10 @@ pub(super) unsafe fn next(
         let answer = if passed.remembers {
             passed.find(rel, wanted, found)
         } else {
+            let fork = pg_sys::ForkNumber::MAIN_FORKNUM;
+            super::search_budget::spend_pages(|| {
+                pg_sys::RelationGetNumberOfBlocksInFork(rel, fork)
+            });
             find::scan(rel, wanted, found, compared)
         };
         passed.remembers = true;

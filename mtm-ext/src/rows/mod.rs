@@ -47,6 +47,7 @@ pub mod repair_policies;
 mod replica_identity;
 pub(crate) mod replica_mode;
 mod row_repair;
+pub mod search_budget;
 mod send_plan;
 pub mod shared_caches;
 pub(crate) mod signatures;

@@ -120,7 +120,7 @@ impl Target {
             let runs = computes
                 || index_functions::may_call(rel)
                 || domains.seen.iter().any(|typid| types::measures_by_function(*typid));
-            let calls = runs || has_users_types(attributes);
+            let calls = runs || has_users_types(attributes, types::has_servers_functions);
             pg_sys::table_close(rel, pg_sys::NoLock as i32);
             stamp.seal();
             pg_sys::MemoryContextSetParent(context, parent);
@@ -150,21 +150,30 @@ impl Target {
     }
 }
 
-/// Whether a column has a type that somebody has created: casts of foreign keys and what indexes ask
-/// of range types may be users' functions, too.
-fn has_users_types(attributes: &[pg_sys::FormData_pg_attribute]) -> bool {
-    attributes.iter().any(|a| !a.attisdropped && !types::has_servers_functions(a.atttypid))
+/// Whether a column has a type that is not `harmless`: what indexes ask of range types, and casts, may be users' functions.
+fn has_users_types(
+    attributes: &[pg_sys::FormData_pg_attribute],
+    harmless: fn(Oid) -> bool,
+) -> bool {
+    attributes.iter().any(|a| !a.attisdropped && !harmless(a.atttypid))
 }
 
-/// Whether a query on a table may call users' functions.
+/// Whether a query on a table may call users' functions. Whoever owns an enum can give it casts and operators.
 pub(crate) fn may_call(table: Oid) -> bool {
+    has_types_or_indexes(table, types::is_built_in)
+}
+
+/// The same for one that compares values of the server's own types only.
+pub(super) fn may_call_beside_keys(table: Oid) -> bool {
+    has_types_or_indexes(table, types::has_servers_functions)
+}
+
+fn has_types_or_indexes(table: Oid, harmless: fn(Oid) -> bool) -> bool {
     // SAFETY: inside a transaction; closed as it was opened.
     unsafe {
         let rel = pg_sys::table_open(table, pg_sys::AccessShareLock as i32);
-        // Whoever owns an enum can give it casts and operators.
-        let is_users =
-            |a: &pg_sys::FormData_pg_attribute| !a.attisdropped && !types::is_built_in(a.atttypid);
-        let found = compat::columns(rel).iter().any(is_users) || index_functions::may_call(rel);
+        let found =
+            has_users_types(&compat::columns(rel), harmless) || index_functions::may_call(rel);
         pg_sys::table_close(rel, pg_sys::NoLock as i32);
         found
     }

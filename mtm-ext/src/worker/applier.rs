@@ -219,7 +219,7 @@ impl InPlace {
         }
         let applier = &mut self.applier;
         let apply = AssertUnwindSafe(|| apply(origin, applier, &gid, rows, None));
-        let outcome = bgworker::catching(apply);
+        let outcome = rows::search_budget::within(|| bgworker::catching(apply));
         proc::hold_cancel();
         commit_record::unmark_commit_record();
         let done = match outcome {

@@ -17,6 +17,7 @@ checks!("apply_workers":
     no_memory_for_one,
     a_wrong_setting_is_reloaded,
     none_is_needed_for_common_indexes,
+    one_takes_over_what_lasts,
 );
 
 const KIND: &str = "backend_type = 'mtm-logrep-receiver-dynworker'";
@@ -182,9 +183,9 @@ fn is_applied_in_place(a: &Arena, writes: &str) -> Result<bool> {
     const KEEPS: &str = "SELECT count(*) FROM pg_stat_activity WHERE backend_xid IS NOT NULL
                           AND backend_type = 'mtm-logrep-receiver'";
     const PROMISED: &str = "SELECT count(*) FROM mtm.undecided WHERE waits_for_nodes = '{3}'";
-    let gate = "INSERT INTO aw_gate VALUES (1)";
+    let gate = "INSERT INTO aw_vote VALUES (1)";
     let (writer, holder, one, two) = (a.by_votes(1)?, a.by_votes(3)?, admin(a, 1)?, admin(a, 2)?);
-    writer.run("DELETE FROM aw_gate")?;
+    writer.run("DELETE FROM aw_vote")?;
     writer.run(&format!("BEGIN; {writes}; {gate}"))?;
     holder.run(&format!("BEGIN; {gate}"))?;
     let (committed, keepers) = Arena::both(
@@ -201,12 +202,50 @@ fn is_applied_in_place(a: &Arena, writes: &str) -> Result<bool> {
     Ok(keepers? == "1")
 }
 
+/// After a slow transaction the receiver leaves the next ones to workers anyway.
+fn await_in_place(a: &Arena, writes: &str) -> Result<()> {
+    a.run(1, "CREATE TABLE IF NOT EXISTS aw_vote(id int PRIMARY KEY)")?;
+    until("the receiver applies it", GO_ON_WITHIN, || {
+        Ok(is_applied_in_place(a, writes)?.then_some(()))
+    })
+}
+
+/// A few bytes may be seconds of work, for which all that follows from their node would wait.
+fn one_takes_over_what_lasts(a: &Arena) -> Result<()> {
+    a.run(
+        1,
+        "CREATE TYPE aw_kind AS ENUM ('a');
+         CREATE TABLE aw_parents(id serial PRIMARY KEY); INSERT INTO aw_parents SELECT generate_series(1, 5000);
+         CREATE TABLE aw_children(id int PRIMARY KEY, parent int REFERENCES aw_parents, kind aw_kind);
+         INSERT INTO aw_children SELECT generate_series(1, 50000), 1;
+         CREATE INDEX aw_by_parent ON aw_children(parent); ANALYZE aw_children",
+    )?;
+    let delete =
+        |n| format!("DELETE FROM aw_parents WHERE id > (SELECT max(id) - {n} FROM aw_parents)");
+    await_in_place(a, &delete(1))?;
+    a.run(1, "DROP INDEX aw_by_parent; ALTER TABLE aw_children DROP kind")?;
+    await_in_place(a, "SELECT")?;
+    ensure!(!is_applied_in_place(a, &delete(200))?, "the receiver has read a table 200 times");
+    a.same("SELECT count(*) FROM aw_parents")?;
+    // Its first row is found at once, which nobody knows before.
+    a.run(
+        1,
+        "CREATE TABLE aw_keyless(n int, filling text) WITH (fillfactor = 10);
+         INSERT INTO aw_keyless SELECT generate_series(1, 2500), repeat('x', 500)",
+    )?;
+    await_in_place(a, "SELECT")?;
+    ensure!(
+        !is_applied_in_place(a, "DELETE FROM aw_keyless WHERE n = 1")?,
+        "the receiver has begun a long scan"
+    );
+    a.run(1, "DROP TABLE aw_children, aw_keyless").map(drop)
+}
+
 /// Indexes as frameworks make them call nothing that a user has written.
 fn none_is_needed_for_common_indexes(a: &Arena) -> Result<()> {
     a.run(
         1,
-        "CREATE TABLE aw_gate(id int PRIMARY KEY);
-         CREATE TYPE aw_state AS ENUM ('new', 'done');
+        "CREATE TYPE aw_state AS ENUM ('new', 'done');
          CREATE TABLE aw_users(id serial PRIMARY KEY, email varchar, kind varchar, state aw_state, data jsonb,
                                is_active bool, deleted_at timestamptz);
          CREATE UNIQUE INDEX ON aw_users(lower(email)) WHERE deleted_at IS NULL;
@@ -222,13 +261,7 @@ fn none_is_needed_for_common_indexes(a: &Arena) -> Result<()> {
     )?;
     let insert = "INSERT INTO aw_users(email, kind, state, data, is_active)
                   SELECT gen_random_uuid(), 'a', 'new', '{\"a\": {\"b\": 1}}', false FROM generate_series(1, 3)";
-    // After a slow transaction it leaves the next ones to workers anyway.
-    let in_place = || {
-        until("the receiver applies it", GO_ON_WITHIN, || {
-            Ok(is_applied_in_place(a, insert)?.then_some(()))
-        })
-    };
-    in_place()?;
+    await_in_place(a, insert)?;
     for index in [
         "(id) WHERE kind = 'a' AND aw_less(id, 5)",
         "(id) WHERE id <<< 5",
@@ -245,7 +278,7 @@ fn none_is_needed_for_common_indexes(a: &Arena) -> Result<()> {
         }
         a.run(1, "DROP INDEX aw_calls")?;
     }
-    in_place()?;
+    await_in_place(a, insert)?;
     a.run(
         1,
         "INSERT INTO aw_users(email, state) SELECT 'M' || i, 'done' FROM generate_series(1, 500) i",

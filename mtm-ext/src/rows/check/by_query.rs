@@ -9,9 +9,9 @@ use pgrx::pg_sys::{self, Oid};
 use crate::pg::catalog::qualified_name;
 use crate::pg::compat::attributes;
 use crate::pg::rights::{self, User};
-use crate::pg::sqlrun;
+use crate::pg::{parse, sqlrun};
 use crate::rows::contested::Wanted;
-use crate::rows::{error, function_rights, query_as_owner, target};
+use crate::rows::{error, function_rights, query_as_owner, search_budget, target, types};
 
 /// How many plans are kept.
 const PLANS_MAX: usize = 256;
@@ -27,6 +27,23 @@ pub(super) struct Plans {
 struct Plan {
     plan: pg_sys::SPIPlanPtr,
     path: CString,
+    /// What the planner expects, once somebody has asked.
+    cost: Option<f64>,
+}
+
+impl Plan {
+    /// # Safety
+    /// Where it could be executed: planning computes what is constant.
+    unsafe fn cost(&mut self) -> f64 {
+        // SAFETY: the caller's promise. A kept plan of one query; the reference belongs to the current resource owner.
+        *self.cost.get_or_insert_with(|| unsafe {
+            let generic = pg_sys::SPI_plan_get_cached_plan(self.plan);
+            let statements = parse::elements::<pg_sys::PlannedStmt>((*generic).stmt_list);
+            let cost = statements.into_iter().map(|one| (*(*one).planTree).total_cost).sum();
+            pg_sys::ReleaseCachedPlan(generic, pg_sys::CurrentResourceOwner);
+            cost
+        })
+    }
 }
 
 /// One side of a comparison of rows.
@@ -105,6 +122,16 @@ impl Question {
         let columns: Vec<&[u8]> = columns.iter().map(|column| column.to_bytes()).collect();
         let select = [&b"SELECT x."[..], &columns.join(&b", x."[..])].concat();
         Self::of_parts(&select, table, conditions, " FOR SHARE OF x".to_owned(), types)
+    }
+
+    /// Whether users' functions may take part in it.
+    fn may_call(&self) -> bool {
+        let compared =
+            self.conditions.iter().flat_map(|one| [one.left.typid, one.operator, one.right.typid]);
+        match compared.chain(self.types.iter().copied()).all(types::is_built_in) {
+            true => target::may_call_beside_keys(self.table),
+            false => target::may_call(self.table),
+        }
     }
 
     fn of_parts(
@@ -277,6 +304,7 @@ impl Plans {
                 failed("connect");
             }
             let plan = self.plan(question);
+            search_budget::spend(|| self.plans.get_mut(question).map_or(0.0, |kept| kept.cost()));
             let mut values = values.to_vec();
             let none = core::ptr::null_mut();
             let result = pg_sys::SPI_execute_snapshot(
@@ -296,7 +324,7 @@ impl Plans {
             pg_sys::SPI_finish();
             answer
         };
-        if function_rights::leaves_functions() && target::may_call(question.table) {
+        if function_rights::leaves_functions() && question.may_call() {
             function_rights::refuse_left();
         }
         question.lock_schemas();
@@ -352,7 +380,7 @@ impl Plans {
             }
             query_as_owner::allow_access(plan);
             let path = function_rights::current().to_owned();
-            self.plans.insert(question.clone(), Plan { plan, path });
+            self.plans.insert(question.clone(), Plan { plan, path, cost: None });
             plan
         }
     }

@@ -1,6 +1,6 @@
 //! Which rows a transaction changes, in a few words, and whether a query reads one of them (specs/adr/0123).
 //!
-//! Tables share 64 places, and keys a Bloom filter, so two may seem to meet that do not. Never the other way round.
+//! Tables share 63 places, and keys a Bloom filter, so two may seem to meet that do not. Never the other way round.
 
 use smallvec::SmallVec;
 
@@ -25,8 +25,8 @@ type Key = (i16, Option<u64>);
 
 /// Each row has its table's number in this column. That tells tables apart which share a place.
 const TABLE: i16 = 0;
-/// So many scans of a query are told apart so: each is compared with all promised transactions, under the node's lock.
-const MOST_SCANS: usize = 32;
+/// So many places tables have. The last one is for what is no row: however many tables there are, they are not [`Reach::ALL`].
+const PLACES: u64 = u64::BITS as u64 - 1;
 
 /// The words and bits in the filter of a key in a [`Reach::table`].
 fn places(table: u64, (column, value): Key) -> [(usize, u64); 2] {
@@ -52,7 +52,7 @@ impl Reach {
     /// The set with this table.
     #[must_use]
     pub const fn table(table: u32) -> u64 {
-        1 << ((table as u64).wrapping_mul(SPREAD) >> 58)
+        1 << ((((table as u64).wrapping_mul(SPREAD) >> 32) * PLACES) >> 32)
     }
 
     /// The set with these.
@@ -136,13 +136,10 @@ impl Reads {
 
     /// Adds the rows of a table that fulfil all these conditions.
     pub fn add_scan(&mut self, table: u32, mut conditions: Vec<Condition>) {
-        if conditions.is_empty() && self.lookups.len() < MOST_SCANS {
+        if conditions.is_empty() {
             conditions.push(Condition { column: TABLE, values: [u64::from(table)].into() });
         }
-        match conditions.is_empty() {
-            true => self.whole |= Reach::table(table),
-            false => self.lookups.push((Reach::table(table), conditions)),
-        }
+        self.lookups.push((Reach::table(table), conditions));
     }
 
     /// Whether the query may find something else with this transaction than without.
@@ -210,6 +207,7 @@ mod tests {
     #[test]
     fn who_reads_no_row_meets_only_schema_changes() {
         assert!(Reads::NO_ROWS.meet(&Reach::ALL));
+        assert!(!Reads::NO_ROWS.meet(&Reach::of_tables(Reach::tables(16_384..20_000_u32))));
         assert!(!Reads::NO_ROWS.meet(&changed([[1]]).with(Reach::table(8), u64::MAX)));
     }
 

@@ -8,7 +8,7 @@ use crate::pg::{proc, session, xact};
 use crate::transaction::group_record;
 use crate::{identity, machine};
 use core::sync::atomic::Ordering;
-use mtm_core::{Gid, Instant, NodeSet};
+use mtm_core::{GenNum, Gid, Instant, NodeSet};
 use mtm_node::protocol::Protocol;
 use mtm_node::reach::{Reach, Reads};
 use mtm_node::{Input, Role};
@@ -19,7 +19,39 @@ const ASK_US: u64 = 5_000;
 /// From then on it looks and asks as often.
 const ASK_AGAIN_US: u64 = 20_000;
 
-/// What is promised at this moment.
+/// What is promised at one moment.
+struct Listed {
+    came: Instant,
+    promises: u64,
+    recovered_into: Option<GenNum>,
+    /// With the number in this server and the rows of those for which that is known.
+    all: Vec<(Awaited, Option<(u32, Reach)>)>,
+}
+
+impl Listed {
+    /// Without the node's lock: a query may have thousands of scans.
+    fn compare(self, rows: &Reads, waited_for: NodeSet) -> Look {
+        let Self { came, promises, recovered_into, all } = self;
+        let (mut awaited, mut others) = (Vec::new(), Vec::new());
+        for (one, changes) in all {
+            match changes {
+                _ if matches!(one, Awaited::Named(gid) if !waited_for.contains(gid.origin)) => {}
+                // As a user's PREPARE: its number is committed by another operation, with rows that nobody has compared.
+                Some((_, changed)) if changed == Reach::NONE => {}
+                Some((number, changed)) if !rows.meet(&changed) => {
+                    others.push((one, number, changed))
+                }
+                _ => awaited.push((one, changes.map(|(number, _)| number))),
+            }
+        }
+        let postponed = recovered_into
+            .filter(|_| !others.is_empty())
+            .map(|recovered_into| Postponed { came, recovered_into, all: others });
+        Look { came, promises, awaited, postponed }
+    }
+}
+
+/// The same as one reader sees it.
 struct Look {
     came: Instant,
     promises: u64,
@@ -56,11 +88,12 @@ pub fn await_promised(rows: &Reads, take: &mut dyn FnMut(), is_safe: IsSafe<'_>)
     // Who does not know that readers wait lets its clients wait.
     let waited_for = identity::of_protocol(Protocol::THIRD);
     loop {
-        let look = shmem::node(|state| {
-            let look = look(state, rows, waited_for);
+        let listed = shmem::node(|state| {
+            let listed = list(state);
             take();
-            look
+            listed
         });
+        let look = listed.compare(rows, waited_for);
         if let Some(is_safe) = is_safe {
             proc::check_interrupts();
             // This node's own may be serializable, and must not be added to a snapshot that is safe without them.
@@ -96,7 +129,7 @@ pub fn await_postponed(postponed: &Postponed) {
 /// All that the origin of a transaction which has arrived may have seen, and is not committed here.
 fn causes() -> Vec<Awaited> {
     let waited_for = identity::of_protocol(Protocol::THIRD);
-    shmem::node(|state| look(state, &Reads::ALL, waited_for)).names()
+    shmem::node(list).compare(&Reads::ALL, waited_for).names()
 }
 
 /// Those of them that must be committed before it is applied. Schema changes: its rows need them, and so does who is to see
@@ -150,7 +183,7 @@ fn has_ended(awaited: Awaited) -> bool {
     left.is_empty()
 }
 
-fn look(state: &mut NodeState, rows: &Reads, waited_for: NodeSet) -> Look {
+fn list(state: &mut NodeState) -> Listed {
     // Of this node's own transactions only the tables are known.
     let own = |(number, tables)| (number, Reach::of_tables(tables));
     let came = proc::now();
@@ -183,22 +216,8 @@ fn look(state: &mut NodeState, rows: &Reads, waited_for: NodeSet) -> Look {
     if all.is_empty() {
         shmem::header().settled.store(promises, Ordering::Release);
     }
-    let (mut awaited, mut others) = (Vec::new(), Vec::new());
-    for (one, changes) in all {
-        match changes {
-            _ if matches!(one, Awaited::Named(gid) if !waited_for.contains(gid.origin)) => {}
-            // As a user's PREPARE: its number is committed by another operation, with rows that nobody has compared.
-            Some((_, changed)) if changed == Reach::NONE => {}
-            Some((number, changed)) if !rows.meet(&changed) => others.push((one, number, changed)),
-            _ => awaited.push((one, changes.map(|(number, _)| number))),
-        }
-    }
-    let postponed = state.node().filter(|_| !others.is_empty()).map(|node| Postponed {
-        came,
-        recovered_into: node.recovered_into(),
-        all: others,
-    });
-    Look { came, promises, awaited, postponed }
+    let recovered_into = state.node().map(|node| node.recovered_into());
+    Listed { came, promises, recovered_into, all }
 }
 
 /// Returns when all have ended, or were not decided when somebody asked after this reader `came`: whether there were such.

@@ -14,6 +14,7 @@ use std::time::Duration;
 checks!("awaited_rows":
     each_scan_waits_for_its_keys,
     dates_and_timestamps_are_keys,
+    many_partitions_are_no_other_table,
     scans_wait_for_the_keys_that_they_compute,
     functions_wait_for_what_they_read,
     what_a_function_has_not_seen_stays_hidden,
@@ -76,6 +77,24 @@ fn dates_and_timestamps_are_keys(a: &Arena) -> Result<()> {
                     waits(reader, &format!("SELECT FROM d WHERE {column} = '1999-01-01'::{kind}"))?;
                 }
             }
+            Ok(())
+        })
+    })
+}
+
+/// The plan has all of them: they are pruned when it runs.
+fn many_partitions_are_no_other_table(a: &Arena) -> Result<()> {
+    let tables = "CREATE TABLE n (id int PRIMARY KEY); INSERT INTO n VALUES (1);
+         CREATE TABLE p (id int) PARTITION BY LIST (id);
+         DO $$ BEGIN FOR i IN 1..300 LOOP
+           EXECUTE format('CREATE TABLE p%s PARTITION OF p FOR VALUES IN (%1$s)', i); END LOOP; END $$";
+    let read = "SELECT FROM p WHERE id = current_setting('my.tenant')::int";
+    patiently(a, tables, |cluster, writer, reader| {
+        reader.run("SET my.tenant = 300; SET jit = off")?;
+        while_promised(cluster, writer, "UPDATE n SET id = 2", || passes(reader, read))?;
+        while_promised(cluster, writer, "UPDATE n SET id = 3; INSERT INTO p VALUES (300)", || {
+            let refused = reader.refused(&format!("SET statement_timeout = '1s'; {read}"))?;
+            ensure!(refused.state == "57014", "{refused}");
             Ok(())
         })
     })

@@ -63,6 +63,7 @@ pub const LONG: &[&str] = &[
     "last_moment::a_name_that_others_want",
     "leaving::leaves_with_transactions_in_doubt",
     "leaving::old_versions_are_updated",
+    "mix_ups::a_node_is_replaced_only_if_it_can_be",
     "mix_ups::a_strangers_standby_is_not_promoted",
     "mix_ups::a_working_node_is_not_overwritten",
     "mix_ups::two_moves_are_told_apart",

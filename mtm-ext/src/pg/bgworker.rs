@@ -543,6 +543,11 @@ pub fn code(sqlstate: &str) -> pgrx::PgSqlErrorCode {
     pgrx::PgSqlErrorCode::from(code as isize)
 }
 
+/// Ends what a receiver applies itself with the ERROR after which a worker does it.
+pub fn leave_to_worker() -> ! {
+    raise("55P03", "left to an apply worker", "")
+}
+
 /// Raises an ERROR with a SQLSTATE that came from elsewhere.
 pub fn raise(sqlstate: &str, message: &str, detail: &str) -> ! {
     let code = code(sqlstate);

@@ -144,7 +144,7 @@ pub(crate) fn leaves_functions() -> bool {
 pub(crate) fn refuse_left() {
     if leaves_functions() {
         LEFT.set(true);
-        crate::pg::bgworker::raise("55P03", "left to an apply worker", "");
+        crate::pg::bgworker::leave_to_worker();
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) fn spend(cost: impl FnOnce() -> f64) {
     let Some(left) = LEFT.get().map(|left| left - cost()) else { return };
     LEFT.set(Some(left));
     if left < 0.0 {
-        bgworker::raise("55P03", "left to an apply worker", "");
+        bgworker::leave_to_worker();
     }
 }
 

@@ -377,7 +377,7 @@ fn apply(
             }
             match ddl {
                 Some(ddl) => ddl(payload),
-                None => bgworker::raise("55P03", "left to an apply worker", ""),
+                None => bgworker::leave_to_worker(),
             }
         }
     };
@@ -455,7 +455,7 @@ fn apply(
 pub fn await_causes() -> bool {
     let Some((gid, may_wait)) = EFFECT.take() else { return false };
     if !may_wait {
-        bgworker::raise("55P03", "left to an apply worker", "");
+        bgworker::leave_to_worker();
     }
     readers::await_causes(&gid);
     proc::check_interrupts();

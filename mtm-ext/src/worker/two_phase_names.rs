@@ -22,7 +22,7 @@ pub fn hold(gid: &Gid, work: &Work, may_wait: bool) {
         let name = || user_two_phase::name_of(&work.operation);
         match obstacle {
             Obstacle::Busy(_) if !may_wait => {
-                bgworker::raise("55P03", "left to an apply worker", "");
+                bgworker::leave_to_worker();
             }
             Obstacle::Busy(holder) => {
                 if told != Some(holder) {

@@ -46,6 +46,8 @@ impl Inclusion {
     pub(super) fn turn(&mut self, status: StatusInGeneration, donor: Option<NodeId>) {
         if status == StatusInGeneration::Online {
             self.back = Return::default();
+            // Members hear no more of it, and it will be old by the next time.
+            shmem::header().peers.iter().for_each(|peer| peer.pinned.store(0, Ordering::Release));
         }
         let replays = |donor: NodeId| shmem::peer(donor).replaying.load(Ordering::Acquire) != 0;
         let donor = donor.filter(|donor| status == StatusInGeneration::Dead && replays(*donor));

@@ -3,8 +3,9 @@
 //!
 //! It is told beforehand, from plans and sizes. A timer would raise its error anywhere, also while caches are renewed.
 
-use crate::pg::bgworker;
+use crate::pg::{bgworker, parse, plan_tree};
 use core::cell::Cell;
+use pgrx::pg_sys::{self, NodeTag};
 
 /// In the planner's units: about 2,000 pages that are read one after the other, or 600 look-ups in an index.
 const BUDGET: f64 = 5_000.0;
@@ -25,7 +26,7 @@ pub(crate) fn within<R>(work: impl FnOnce() -> R) -> R {
 }
 
 /// Before a search that has this `cost`: an ERROR if that is more than is left.
-pub(super) fn spend(cost: impl FnOnce() -> f64) {
+fn spend(cost: impl FnOnce() -> f64) {
     let Some(left) = LEFT.get().map(|left| left - cost()) else { return };
     LEFT.set(Some(left));
     if left < 0.0 {
@@ -36,4 +37,29 @@ pub(super) fn spend(cost: impl FnOnce() -> f64) {
 /// The same before so many pages are read.
 pub(super) fn spend_pages(pages: impl FnOnce() -> u32) {
     spend(|| f64::from(pages()) * PAGE);
+}
+
+/// The same before a query looks for its first row, which mostly is not there.
+///
+/// # Safety
+/// A kept plan of one query, where it could be executed: planning computes what is constant.
+pub(super) unsafe fn spend_on(plan: pg_sys::SPIPlanPtr) {
+    let cost_of = |node: &pg_sys::Plan| match node.type_ {
+        NodeTag::T_SeqScan => node.total_cost,
+        // The planner counts all the rows that a key has on average.
+        NodeTag::T_IndexScan | NodeTag::T_IndexOnlyScan | NodeTag::T_BitmapIndexScan => {
+            node.total_cost / node.plan_rows.max(1.0)
+        }
+        _ => 0.0,
+    };
+    // SAFETY: the caller's promise; the reference belongs to the current resource owner. The server plans anew if a table or
+    // a partition has changed.
+    spend(|| unsafe {
+        let generic = pg_sys::SPI_plan_get_cached_plan(plan);
+        let statements = parse::elements::<pg_sys::PlannedStmt>((*generic).stmt_list);
+        let nodes = statements.into_iter().flat_map(|one| plan_tree::all(&*one));
+        let cost = nodes.map(|node| cost_of(&*node)).sum();
+        pg_sys::ReleaseCachedPlan(generic, pg_sys::CurrentResourceOwner);
+        cost
+    });
 }

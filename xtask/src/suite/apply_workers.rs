@@ -18,6 +18,7 @@ checks!("apply_workers":
     a_wrong_setting_is_reloaded,
     none_is_needed_for_common_indexes,
     one_takes_over_what_lasts,
+    none_is_needed_for_look_ups,
 );
 
 const KIND: &str = "backend_type = 'mtm-logrep-receiver-dynworker'";
@@ -239,6 +240,24 @@ fn one_takes_over_what_lasts(a: &Arena) -> Result<()> {
         "the receiver has begun a long scan"
     );
     a.run(1, "DROP TABLE aw_children, aw_keyless").map(drop)
+}
+
+/// The planner counts all rows and all partitions. A check stops at the first row, and reads one partition of the parents.
+fn none_is_needed_for_look_ups(a: &Arena) -> Result<()> {
+    a.on(1)?.patience(4 * GO_ON_WITHIN).run(
+        "CREATE TABLE aw_tenants(id int PRIMARY KEY); INSERT INTO aw_tenants SELECT generate_series(1, 5000);
+         CREATE TABLE aw_things(tenant int REFERENCES aw_tenants, filling text) WITH (fillfactor = 10);
+         INSERT INTO aw_things SELECT g % 20 + 1, repeat('x', 400) FROM generate_series(1, 12000) g;
+         CREATE INDEX ON aw_things(tenant); ANALYZE aw_things;
+         CREATE TABLE aw_spread(id int PRIMARY KEY) PARTITION BY HASH (id);
+         DO $$ BEGIN FOR i IN 0..63 LOOP EXECUTE format(
+           'CREATE TABLE aw_spread%s PARTITION OF aw_spread FOR VALUES WITH (MODULUS 64, REMAINDER %1$s)', i); END LOOP; END $$;
+         INSERT INTO aw_spread SELECT generate_series(1, 40000); ANALYZE aw_spread;
+         CREATE TABLE aw_notes(id serial PRIMARY KEY, spread int REFERENCES aw_spread)",
+    )?;
+    await_in_place(a, "DELETE FROM aw_tenants WHERE id > (SELECT max(id) - 5 FROM aw_tenants)")?;
+    await_in_place(a, "INSERT INTO aw_notes(spread) SELECT generate_series(1, 15)")?;
+    a.run(1, "DROP TABLE aw_things, aw_notes, aw_spread").map(drop)
 }
 
 /// Indexes as frameworks make them call nothing that a user has written.

@@ -9,7 +9,7 @@ use pgrx::pg_sys::{self, Oid};
 use crate::pg::catalog::qualified_name;
 use crate::pg::compat::attributes;
 use crate::pg::rights::{self, User};
-use crate::pg::{parse, sqlrun};
+use crate::pg::sqlrun;
 use crate::rows::contested::Wanted;
 use crate::rows::{error, function_rights, query_as_owner, search_budget, target, types};
 
@@ -27,23 +27,6 @@ pub(super) struct Plans {
 struct Plan {
     plan: pg_sys::SPIPlanPtr,
     path: CString,
-    /// What the planner expects, once somebody has asked.
-    cost: Option<f64>,
-}
-
-impl Plan {
-    /// # Safety
-    /// Where it could be executed: planning computes what is constant.
-    unsafe fn cost(&mut self) -> f64 {
-        // SAFETY: the caller's promise. A kept plan of one query; the reference belongs to the current resource owner.
-        *self.cost.get_or_insert_with(|| unsafe {
-            let generic = pg_sys::SPI_plan_get_cached_plan(self.plan);
-            let statements = parse::elements::<pg_sys::PlannedStmt>((*generic).stmt_list);
-            let cost = statements.into_iter().map(|one| (*(*one).planTree).total_cost).sum();
-            pg_sys::ReleaseCachedPlan(generic, pg_sys::CurrentResourceOwner);
-            cost
-        })
-    }
 }
 
 /// One side of a comparison of rows.
@@ -77,9 +60,16 @@ pub(super) struct Question {
     types: Vec<Oid>,
     /// The table, whose owner asks: what is constant in its indexes, and casts to its types, are computed.
     table: Oid,
+    /// Whether no index may lead to the rows.
+    may_scan: bool,
 }
 
 impl Question {
+    /// The same of columns that need not have an index, as those of a foreign key's children.
+    pub(super) fn perhaps_unindexed(self) -> Self {
+        Self { may_scan: true, ..self }
+    }
+
     /// # Safety
     /// Inside a transaction.
     pub(super) unsafe fn new(
@@ -147,7 +137,7 @@ impl Question {
         };
         let head = [select, from, &qualified_name(table), b" x"].concat();
         let schemas = conditions.iter().flat_map(Condition::schemas).collect();
-        Self { head, tail, conditions: conditions.to_vec(), schemas, types, table }
+        Self { head, tail, conditions: conditions.to_vec(), schemas, types, table, may_scan: false }
     }
 
     /// Keeps the names of these schemas: the owner of one could put operators of his own under it.
@@ -304,7 +294,9 @@ impl Plans {
                 failed("connect");
             }
             let plan = self.plan(question);
-            search_budget::spend(|| self.plans.get_mut(question).map_or(0.0, |kept| kept.cost()));
+            if question.may_scan {
+                search_budget::spend_on(plan);
+            }
             let mut values = values.to_vec();
             let none = core::ptr::null_mut();
             let result = pg_sys::SPI_execute_snapshot(
@@ -380,7 +372,7 @@ impl Plans {
             }
             query_as_owner::allow_access(plan);
             let path = function_rights::current().to_owned();
-            self.plans.insert(question.clone(), Plan { plan, path, cost: None });
+            self.plans.insert(question.clone(), Plan { plan, path });
             plan
         }
     }

@@ -95,9 +95,9 @@ unsafe fn children(key: &ForeignKeyRow, parent_types: &[Oid], child_types: &[Oid
             true => {
                 let columns: Vec<CString> =
                     key.child_columns.iter().map(|at| column(key.child, *at)).collect();
-                Question::listing(key.child, &columns, &conditions, types)
+                Question::listing(key.child, &columns, &conditions, types).perhaps_unindexed()
             }
-            false => Question::new(key.child, &conditions, types, "SHARE"),
+            false => Question::new(key.child, &conditions, types, "SHARE").perhaps_unindexed(),
         }
     }
 }

@@ -235,17 +235,23 @@ fn refuse_tablespaces(from: &Member, server: &Server) -> Result<()> {
     Ok(())
 }
 
-/// Those of [`server::OF_ONE_SERVER`] that a copy would inherit.
-fn inherited(from: &Member, server: &Server) -> Result<Vec<server::Setting>> {
-    let copied = if server.has_settings()? { "/postgresql.auto.conf" } else { "/" };
-    // What needs a restart is not applied, and has an error.
-    let set = "SELECT name FROM pg_file_settings WHERE (applied OR error IS NOT NULL) AND setting NOT IN ('', 'off') \
-         AND starts_with(sourcefile, current_setting('data_directory') || :'copied')";
-    let set = from.node.ask(set, &[("copied", copied)])?.concat();
-    Ok(server::OF_ONE_SERVER
-        .into_iter()
-        .filter(|(name, _)| set.iter().any(|one| one.eq_ignore_ascii_case(name)))
-        .collect())
+/// Takes back in the copy what it must not inherit, each in the file that has it: the server's own settings may be outside,
+/// include that file, and have other values.
+fn disinherit(from: &Member, server: &Server) -> Result<()> {
+    let set = "SELECT DISTINCT substr(sourcefile, length(data) + 1) \
+         FROM pg_file_settings, concat(current_setting('data_directory'), '/') AS data \
+         WHERE lower(name) = :'name' AND setting NOT IN ('', 'off') AND starts_with(sourcefile, data)";
+    for (name, value) in server::OF_ONE_SERVER {
+        for file in from.node.ask(set, &[("name", name)])?.concat() {
+            if server.set_in(Path::new(&file), (name, value))? {
+                println!(
+                    "{name} of node {} is not taken over: {file} sets it to '{value}' here",
+                    from.id
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Everything up to a complete copy. What is in the data directory stays until the cluster has room, unless it
@@ -290,14 +296,8 @@ fn begin(
         notes.write(data)?;
         server.clear()?;
         let end = server.copy_from(&from.node)?;
-        let undone = inherited(from, server)?;
-        server.configure(sql::port(&notes.own).as_deref(), &undone)?;
-        for (name, value) in undone {
-            println!(
-                "{name} of node {} is not taken over: ALTER SYSTEM has set it to '{value}' here",
-                from.id
-            );
-        }
+        disinherit(from, server)?;
+        server.configure(sql::port(&notes.own).as_deref())?;
         notes.end = Some(end.clone());
         notes.write(data)?;
         Ok(end)

@@ -6,7 +6,7 @@ use crate::sql::Node;
 use anyhow::{Context, Result, bail, ensure};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -306,10 +306,10 @@ impl Server {
         end.context("pg_basebackup did not say where the WAL ends")
     }
 
-    /// Lets the copy begin as the node's log left off, under the address and with the `own` settings that it is to have.
-    pub(crate) fn configure(&self, port: Option<&str>, own: &[Setting]) -> Result<()> {
+    /// Lets the copy begin as the node's log left off, under the address that it is to have.
+    pub(crate) fn configure(&self, port: Option<&str>) -> Result<()> {
         let mut text = String::from("\n# mtmctl join\n");
-        for (name, value) in RECOVERY.iter().chain(own) {
+        for (name, value) in RECOVERY {
             text.push_str(&format!("{name} = '{value}'\n"));
         }
         if let (Some(port), None) = (port, &self.debian) {
@@ -321,6 +321,19 @@ impl Server {
             fs::write(self.data.join("recovery.signal"), "")
         };
         write().with_context(|| format!("could not write settings into {}", self.name()))
+    }
+
+    /// Appends a setting to a file of the data directory; `false` if it has no such file.
+    pub(crate) fn set_in(&self, file: &Path, (name, value): Setting) -> Result<bool> {
+        let is_inside = file.components().all(|part| matches!(part, Component::Normal(_)));
+        let file = self.data.join(file);
+        if !is_inside || !file.is_file() {
+            return Ok(false);
+        }
+        let text = format!("\n# mtmctl join\n{name} = '{value}'\n");
+        let opened = fs::OpenOptions::new().append(true).open(&file);
+        let written = opened.and_then(|mut out| out.write_all(text.as_bytes()));
+        written.map(|()| true).with_context(|| format!("could not write to \"{}\"", file.display()))
     }
 
     /// Takes back what only the first start needed.

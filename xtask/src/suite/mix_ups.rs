@@ -100,11 +100,16 @@ fn a_new_node_inherits_no_standby_or_archive(a: &Arena) -> Result<()> {
     let (tool, one, new) = (tool(a)?, own.cluster.node(1)?, spare(&own.cluster)?);
     own.run(1, ROWS)?;
     // Its own commits wait for nobody, as long as it does not read them.
-    for setting in ["synchronous_standby_names = 'behind_one'", "archive_mode = on"] {
-        own.run(1, &format!("ALTER SYSTEM SET {setting}"))?;
-    }
+    own.run(1, "ALTER SYSTEM SET synchronous_standby_names = 'behind_one'")?;
+    one.configure(&[("archive_mode".to_owned(), "on".to_owned())])?;
+    // As a container has them.
+    let outside = own.cluster.dir.join("outside.conf");
+    std::fs::write(
+        &outside,
+        format!("include '{}'\n", new.data.join("postgresql.conf").display()),
+    )?;
     let mut joins = join(&tool, one, &new)?;
-    joins.args(["--no-compare", "--conninfo", &new.conninfo()]);
+    joins.args(["--no-compare", "--conninfo", &new.conninfo()]).arg("--config").arg(&outside);
     let tried = done(joins).and_then(|said| {
         let session = new.connect()?.patience(PATIENCE);
         let has = "SELECT current_setting('synchronous_standby_names') || current_setting('archive_mode')";

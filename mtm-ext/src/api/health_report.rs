@@ -2,6 +2,7 @@
 //! judges itself (`mtm.node_health()`), and the one that is asked adds who does not answer.
 
 use super::checking::continuous;
+use super::synchronous_standby;
 use crate::hook::catchup_delay;
 use crate::pg::connecting::{Opening, Progress};
 use crate::pg::encoding::{SqlText, readable};
@@ -411,14 +412,19 @@ fn own_problems() -> Vec<Problem> {
         );
     }
     say_ages(&mut say);
-    let unnamed =
-        || Spi::connect(|client| client.select(UNNAMED, Some(1), &[])?.first().get::<SqlText>(1));
-    if let Ok(Some(names)) = sqlrun::with_own_views(unnamed) {
+    let text_of = |query| {
+        let ask =
+            || Spi::connect(|client| client.select(query, Some(1), &[])?.first().get::<SqlText>(1));
+        Some(String::from_utf8_lossy_owned(sqlrun::with_own_views(ask).ok()??.0))
+    };
+    if let Some(names) = text_of(synchronous_standby::MISSING) {
+        say(Level::Warning, synchronous_standby::problem(&names), synchronous_standby::ADVICE);
+    }
+    if let Some(names) = text_of(UNNAMED) {
         say(
             Level::Warning,
             format!(
-                "ordinary roles own functions of operator classes, built-in types' casts, event triggers or wrappers: {}",
-                String::from_utf8_lossy(&names.0)
+                "ordinary roles own functions of operator classes, built-in types' casts, event triggers or wrappers: {names}"
             ),
             "Statements of superusers call them, too. Read them, and give them to a superuser with ALTER FUNCTION ... OWNER TO.",
         );

@@ -71,6 +71,7 @@ fn join_node(node_id: i32, backup_end_lsn: i64) {
     let copy = Copy { end: copy.end.filter(|end| *end >= since), ..copy };
     let end = check_copy(&copy, node, backup);
     check_new(&mut new, &facts, &mut all);
+    super::synchronous_standby::do_without(&mut new);
     let are_shared = |server: &mut Member| super::sequences::are_shared(server, config.stride());
     if !all.iter_mut().chain([&mut new]).all(are_shared) {
         super::add_node::unfinished(node);

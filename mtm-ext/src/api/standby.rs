@@ -134,6 +134,7 @@ fn promote_standby(node_id: i32, conninfo: &str) -> i32 {
         }),
     };
     let mut new = connect(node, conninfo);
+    super::synchronous_standby::do_without(&mut new);
     make_ready(me, &mut new, lost);
     if members::config().set().contains(lost) {
         super::drop_node::take_out(me, lost);

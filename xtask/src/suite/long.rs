@@ -114,6 +114,7 @@ pub const LONG: &[&str] = &[
     "settings::databases_that_differ",
     "settings::peers_that_cannot_be_nodes",
     "standby::a_failed_promotion_takes_nobody_out",
+    "standby::a_synchronous_one_waits_not_for_itself",
     "standby::ready_whatever_the_owner_sets",
     "standstill::locks_of_one_client",
     "twophase::members_come_back_meanwhile",

@@ -17,6 +17,7 @@ checks!("standby":
     ready_whatever_the_owner_sets,
     takes_its_nodes_place,
     a_failed_promotion_takes_nobody_out,
+    a_synchronous_one_waits_not_for_itself,
     readers_write_nothing_after_a_promotion,
     all_follow_set_conninfo,
     one_that_is_not_ready_keeps_no_log,
@@ -178,6 +179,37 @@ fn a_failed_promotion_takes_nobody_out(a: &Arena) -> Result<()> {
     standby.kill()?;
     three.start()?;
     all_online(&own)?;
+    equal(&own)?;
+    own.cluster.destroy()
+}
+
+/// It has its node's settings, which name it. Its clients wait as on any server; the promotion must not.
+fn a_synchronous_one_waits_not_for_itself(a: &Arena) -> Result<()> {
+    const MISSES: &str =
+        "SELECT count(*) FROM mtm.health() WHERE problem ~ 'no synchronous standby'";
+    let mut own = own_cluster(a, "synchronous")?;
+    own.run(1, "INSERT INTO j_serial(client) VALUES (1)")?;
+    let mut standby = standby_of(&own.cluster, 3)?;
+    standby.configure(&[("synchronous_standby_names".to_owned(), "standby".to_owned())])?;
+    standby.start()?;
+    is_ready(&standby, 0)?;
+    own.cluster.node(3)?.stop()?;
+    super::failover::go_on_without(&own, 3)?;
+    let promoter = admin(&own, 1)?.patience(2 * GO_ON_WITHIN);
+    let promoted =
+        promoter.one(&format!("SELECT mtm.promote_standby(3, '{}')", standby.conninfo()));
+    standby.id = promoted.as_ref().map_or(Ok(9), |id| id.parse())?;
+    own.cluster.nodes[2] = standby.clone();
+    promoted?;
+    let said = promoter.notices().concat();
+    ensure!(said.contains("no synchronous standby"), "it has not warned: {said}");
+    all_online(&own)?;
+    ensure!(promoter.one(MISSES)? == "1", "mtm.health() does not say it");
+    let boss = admin(&own, standby.id)?;
+    boss.run("ALTER SYSTEM SET synchronous_standby_names = ''")?;
+    boss.run("SELECT pg_reload_conf()")?;
+    until("all is well", GO_ON_WITHIN, || Ok((promoter.one(MISSES)? == "0").then_some(())))?;
+    own.run(standby.id, "INSERT INTO j_serial(client) VALUES (1)")?;
     equal(&own)?;
     own.cluster.destroy()
 }

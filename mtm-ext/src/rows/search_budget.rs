@@ -46,6 +46,12 @@ pub(super) fn spend_pages(pages: impl FnOnce() -> u32) {
 pub(super) unsafe fn spend_on(plan: pg_sys::SPIPlanPtr) {
     let cost_of = |node: &pg_sys::Plan| match node.type_ {
         NodeTag::T_SeqScan => node.total_cost,
+        // The index leads to more rows than are wanted, and all of them are read.
+        NodeTag::T_IndexScan | NodeTag::T_IndexOnlyScan | NodeTag::T_BitmapHeapScan
+            if !node.qual.is_null() =>
+        {
+            node.total_cost
+        }
         // The planner counts all the rows that a key has on average.
         NodeTag::T_IndexScan | NodeTag::T_IndexOnlyScan | NodeTag::T_BitmapIndexScan => {
             node.total_cost / node.plan_rows.max(1.0)

@@ -219,7 +219,7 @@ fn one_takes_over_what_lasts(a: &Arena) -> Result<()> {
          CREATE TABLE aw_parents(id serial PRIMARY KEY); INSERT INTO aw_parents SELECT generate_series(1, 5000);
          CREATE TABLE aw_children(id int PRIMARY KEY, parent int REFERENCES aw_parents, kind aw_kind);
          INSERT INTO aw_children SELECT generate_series(1, 50000), 1;
-         CREATE INDEX aw_by_parent ON aw_children(parent); ANALYZE aw_children",
+         CREATE INDEX aw_by_parent ON aw_children(parent)",
     )?;
     let delete =
         |n| format!("DELETE FROM aw_parents WHERE id > (SELECT max(id) - {n} FROM aw_parents)");
@@ -248,15 +248,28 @@ fn none_is_needed_for_look_ups(a: &Arena) -> Result<()> {
         "CREATE TABLE aw_tenants(id int PRIMARY KEY); INSERT INTO aw_tenants SELECT generate_series(1, 5000);
          CREATE TABLE aw_things(tenant int REFERENCES aw_tenants, filling text) WITH (fillfactor = 10);
          INSERT INTO aw_things SELECT g % 20 + 1, repeat('x', 400) FROM generate_series(1, 12000) g;
-         CREATE INDEX ON aw_things(tenant); ANALYZE aw_things;
+         CREATE INDEX ON aw_things(tenant);
          CREATE TABLE aw_spread(id int PRIMARY KEY) PARTITION BY HASH (id);
          DO $$ BEGIN FOR i IN 0..63 LOOP EXECUTE format(
            'CREATE TABLE aw_spread%s PARTITION OF aw_spread FOR VALUES WITH (MODULUS 64, REMAINDER %1$s)', i); END LOOP; END $$;
-         INSERT INTO aw_spread SELECT generate_series(1, 40000); ANALYZE aw_spread;
+         INSERT INTO aw_spread SELECT generate_series(1, 40000);
          CREATE TABLE aw_notes(id serial PRIMARY KEY, spread int REFERENCES aw_spread)",
     )?;
+    a.run(2, "ANALYZE aw_things, aw_spread")?;
     await_in_place(a, "DELETE FROM aw_tenants WHERE id > (SELECT max(id) - 5 FROM aw_tenants)")?;
     await_in_place(a, "INSERT INTO aw_notes(spread) SELECT generate_series(1, 15)")?;
+    // Half of a key leads to all rows of a tenant.
+    a.run(
+        1,
+        "ALTER TABLE aw_things ADD part int; CREATE TABLE aw_parts(tenant int, id int, PRIMARY KEY (tenant, id));
+         ALTER TABLE aw_things ADD FOREIGN KEY (tenant, part) REFERENCES aw_parts;
+         INSERT INTO aw_parts SELECT 1, generate_series(1, 20)",
+    )?;
+    await_in_place(a, "SELECT")?;
+    ensure!(
+        !is_applied_in_place(a, "DELETE FROM aw_parts")?,
+        "the receiver has read a tenant's rows 20 times"
+    );
     a.run(1, "DROP TABLE aw_things, aw_notes, aw_spread").map(drop)
 }
 

@@ -6,6 +6,7 @@ use crate::sql::Node;
 use anyhow::{Context, Result, bail, ensure};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -331,8 +332,12 @@ impl Server {
             return Ok(false);
         }
         let text = format!("\n# mtmctl join\n{name} = '{value}'\n");
-        let opened = fs::OpenOptions::new().append(true).open(&file);
-        let written = opened.and_then(|mut out| out.write_all(text.as_bytes()));
+        // It is ours, and may be read-only like its original.
+        let written = fs::metadata(&file).map(|file| file.permissions()).and_then(|before| {
+            fs::set_permissions(&file, fs::Permissions::from_mode(before.mode() | 0o200))?;
+            fs::OpenOptions::new().append(true).open(&file)?.write_all(text.as_bytes())?;
+            fs::set_permissions(&file, before)
+        });
         written.map(|()| true).with_context(|| format!("could not write to \"{}\"", file.display()))
     }
 

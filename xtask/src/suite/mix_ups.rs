@@ -13,6 +13,8 @@ use crate::host::as_server;
 use crate::server::{Server, succeed};
 use crate::wait::until;
 use anyhow::{Result, ensure};
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -102,6 +104,7 @@ fn a_new_node_inherits_no_standby_or_archive(a: &Arena) -> Result<()> {
     // Its own commits wait for nobody, as long as it does not read them.
     own.run(1, "ALTER SYSTEM SET synchronous_standby_names = 'behind_one'")?;
     one.configure(&[("archive_mode".to_owned(), "on".to_owned())])?;
+    std::fs::set_permissions(one.data.join("postgresql.conf"), Permissions::from_mode(0o400))?;
     // As a container has them.
     let outside = own.cluster.dir.join("outside.conf");
     std::fs::write(

@@ -107,8 +107,10 @@ fn begin(conns: &mut Conns, limit_us: u64) -> Result<(), Failure> {
     // A sequence that is being created is seen by nobody else, and has its old share. Its row here shows that.
     const AWAIT_NEW: &str = "LOCK mtm.sequence_definitions IN SHARE ROW EXCLUSIVE MODE";
     let limit = sequences::STANDSTILL_US.to_string_lossy();
+    // Writers of all nodes wait for this commit. A standby gets a share of its own when it is promoted.
     let settings = format!(
-        "SET client_min_messages = error; SET lock_timeout = '500ms'; SET {limit} = {limit_us}"
+        "SET synchronous_commit = local; SET client_min_messages = error; \
+         SET lock_timeout = '500ms'; SET {limit} = {limit_us}"
     );
     for (node, conn) in conns {
         let at = |error| (*node, error);

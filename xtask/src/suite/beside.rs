@@ -53,12 +53,28 @@ fn its_standby_is_synchronous(a: &Arena) -> Result<()> {
     standby.start()?;
     let seen = ["*", "ANY 1 (*)", "FIRST 1 (mtm_receiver, *)", "beside"]
         .into_iter()
-        .try_for_each(|names| waits_for(a, &standby, names).context(names));
+        .try_for_each(|names| waits_for(a, &standby, names).context(names))
+        .and_then(|()| one_is_missing(a));
     standby.thaw();
     let reset = reset(a, "synchronous_standby_names");
     standby.discard()?;
     std::fs::remove_dir_all(a.cluster.dir.join("beside"))?;
     seen.and(reset)
+}
+
+/// That is said, and stops no change of all nodes' sequences, for which all writers would wait.
+fn one_is_missing(a: &Arena) -> Result<()> {
+    const SAYS: &str =
+        "SELECT count(*) FROM mtm.node_health() WHERE problem ~ 'wait for a standby'";
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    ensure!(a.ask(1, SAYS)? == "0", "it misses the standby that is there");
+    set(a, "synchronous_standby_names", "ANY 2 (*)")?;
+    a.run(1, "CHECKPOINT")?;
+    until("the second standby is missed", SOON, || Ok((a.ask(1, SAYS)? == "1").then_some(())))?;
+    a.run(2, "BEGIN; SELECT nextval('beside_rows_id_seq') FROM generate_series(1, 100); ROLLBACK")?;
+    Ok(a.on(2)?.patience(SOON).run("SELECT mtm.alter_sequences()").map(drop)?)
 }
 
 fn waits_for(a: &Arena, standby: &Server, names: &str) -> Result<()> {

@@ -185,8 +185,7 @@ fn a_failed_promotion_takes_nobody_out(a: &Arena) -> Result<()> {
 
 /// It has its node's settings, which name it. Its clients wait as on any server; the promotion must not.
 fn a_synchronous_one_waits_not_for_itself(a: &Arena) -> Result<()> {
-    const MISSES: &str =
-        "SELECT count(*) FROM mtm.health() WHERE problem ~ 'no synchronous standby'";
+    const MISSES: &str = "SELECT count(*) FROM mtm.health() WHERE problem ~ 'wait for a standby'";
     let mut own = own_cluster(a, "synchronous")?;
     own.run(1, "INSERT INTO j_serial(client) VALUES (1)")?;
     let mut standby = standby_of(&own.cluster, 3)?;
@@ -202,7 +201,7 @@ fn a_synchronous_one_waits_not_for_itself(a: &Arena) -> Result<()> {
     own.cluster.nodes[2] = standby.clone();
     promoted?;
     let said = promoter.notices().concat();
-    ensure!(said.contains("no synchronous standby"), "it has not warned: {said}");
+    ensure!(said.contains("wait for a standby"), "it has not warned: {said}");
     all_online(&own)?;
     ensure!(promoter.one(MISSES)? == "1", "mtm.health() does not say it");
     let boss = admin(&own, standby.id)?;

@@ -211,6 +211,13 @@ fn await_in_place(a: &Arena, writes: &str) -> Result<()> {
     })
 }
 
+/// The receiver leaves these `writes` to a worker, though it would take others just now. Else it has done something `wrong`.
+fn expect_worker(a: &Arena, writes: &str, wrong: &str) -> Result<()> {
+    await_in_place(a, "SELECT")?;
+    ensure!(!is_applied_in_place(a, writes)?, "{wrong}");
+    Ok(())
+}
+
 /// A few bytes may be seconds of work, for which all that follows from their node would wait.
 fn one_takes_over_what_lasts(a: &Arena) -> Result<()> {
     a.run(
@@ -225,8 +232,7 @@ fn one_takes_over_what_lasts(a: &Arena) -> Result<()> {
         |n| format!("DELETE FROM aw_parents WHERE id > (SELECT max(id) - {n} FROM aw_parents)");
     await_in_place(a, &delete(1))?;
     a.run(1, "DROP INDEX aw_by_parent; ALTER TABLE aw_children DROP kind")?;
-    await_in_place(a, "SELECT")?;
-    ensure!(!is_applied_in_place(a, &delete(200))?, "the receiver has read a table 200 times");
+    expect_worker(a, &delete(200), "the receiver has read a table 200 times")?;
     a.same("SELECT count(*) FROM aw_parents")?;
     // Its first row is found at once, which nobody knows before.
     a.run(
@@ -234,11 +240,7 @@ fn one_takes_over_what_lasts(a: &Arena) -> Result<()> {
         "CREATE TABLE aw_keyless(n int, filling text) WITH (fillfactor = 10);
          INSERT INTO aw_keyless SELECT generate_series(1, 2500), repeat('x', 500)",
     )?;
-    await_in_place(a, "SELECT")?;
-    ensure!(
-        !is_applied_in_place(a, "DELETE FROM aw_keyless WHERE n = 1")?,
-        "the receiver has begun a long scan"
-    );
+    expect_worker(a, "DELETE FROM aw_keyless WHERE n = 1", "the receiver has begun a long scan")?;
     a.run(1, "DROP TABLE aw_children, aw_keyless").map(drop)
 }
 
@@ -265,11 +267,7 @@ fn none_is_needed_for_look_ups(a: &Arena) -> Result<()> {
          ALTER TABLE aw_things ADD FOREIGN KEY (tenant, part) REFERENCES aw_parts;
          INSERT INTO aw_parts SELECT 1, generate_series(1, 20)",
     )?;
-    await_in_place(a, "SELECT")?;
-    ensure!(
-        !is_applied_in_place(a, "DELETE FROM aw_parts")?,
-        "the receiver has read a tenant's rows 20 times"
-    );
+    expect_worker(a, "DELETE FROM aw_parts", "the receiver has read a tenant's rows 20 times")?;
     a.run(1, "DROP TABLE aw_things, aw_notes, aw_spread").map(drop)
 }
 

@@ -243,6 +243,8 @@ fn check_all(conninfos: &[String]) -> Vec<Node> {
         }
     }
     compare(&nodes, conninfos.len(), &mut problems);
+    let conns = nodes.iter_mut().map(|node| (node.id, &mut node.conn));
+    problems.lines.extend(super::subscriptions::problems(conns));
     problems.check();
     for node in &mut nodes {
         if let Err(error) = replication(&node.conninfo) {

@@ -110,7 +110,8 @@ fn prepare_copy(node_id: i32, stride: i32, used: i64, ids: Vec<i32>, conninfos: 
         refuse(format!("node {me} has no share of the sequences"), "", "")
     };
     sequences::adjust_all(Some(share));
-    drop_subscriptions();
+    super::subscriptions::drop_here();
+    super::subscriptions::disable_on_copy();
     let nodes: Vec<(NodeId, String)> =
         ids.into_iter().map(members::number).zip(conninfos).collect();
     // What the copied node could not read, this one cannot either.
@@ -119,18 +120,6 @@ fn prepare_copy(node_id: i32, stride: i32, used: i64, ids: Vec<i32>, conninfos: 
     let changes = config::Changes { stride, used, told, holders, joining: Vec::new(), strangers };
     let (cluster_id, database) = (origin.cluster_id, xact::my_database());
     check_io(config::Config { cluster_id, me, database, nodes, changes }.save_pending());
-}
-
-/// One node pulls the rows of a subscription for all. The copy would take its place, and begin where it was copied.
-fn drop_subscriptions() {
-    const DROP: &str = "DO $$ DECLARE name text; BEGIN \
-         FOR name IN SELECT subname FROM pg_catalog.pg_subscription WHERE subdbid = \
-           (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()) LOOP \
-         EXECUTE pg_catalog.format('ALTER SUBSCRIPTION %I DISABLE', name); \
-         EXECUTE pg_catalog.format('ALTER SUBSCRIPTION %I SET (slot_name = NONE)', name); \
-         EXECUTE pg_catalog.format('DROP SUBSCRIPTION %I', name); \
-         END LOOP; END $$";
-    Spi::run(DROP).expect("only this server's own");
 }
 
 /// From here on this server is a node: `record` is what it knows of generations.

@@ -25,6 +25,7 @@ mod set_conninfo;
 pub mod standby;
 mod standstill;
 mod status;
+mod subscriptions;
 mod synchronous_standby;
 mod unconfigure;
 

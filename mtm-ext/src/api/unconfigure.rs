@@ -183,6 +183,9 @@ fn unconfigure_node() {
     let mut staying = holders();
     staying.retain(|gid| !in_doubt.contains(gid) && !is_of_peer(gid));
     refuse_holders(&staying);
+    if check_io(config::copied()).is_some() {
+        super::subscriptions::disable_on_copy();
+    }
     // First: afterwards nobody knows which they are.
     commit(&in_doubt);
     check_io(config::remove());

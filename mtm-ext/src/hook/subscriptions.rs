@@ -1,7 +1,7 @@
 //! Workers of subscriptions. They give no statements, so all is looked at when they commit.
 
 use super::access;
-use crate::pg::{session, shmem, sqlrun, xact};
+use crate::pg::{shmem, sqlrun, xact};
 use crate::transaction::{subscription_progress, writes_past_cluster};
 use crate::{cluster, ddl, report};
 use core::cell::Cell;
@@ -38,13 +38,10 @@ pub(super) fn before_commit() {
     note_truncated();
 }
 
-/// A worker's first commit comes before it takes the publisher's slot, whose changes the cluster would then never get.
+/// A worker's first commit comes before it takes the publisher's slot, whose changes the node would then never get.
 fn end_on_copy() {
     let header = shmem::header();
-    if header.copied.load(Ordering::Acquire) != 0
-        && xact::is_subscriber()
-        && session::is_in_replicated_database()
-    {
+    if header.copied.load(Ordering::Acquire) != 0 && xact::is_subscriber() {
         report::fatal(
             PgSqlErrorCode::ERRCODE_CANNOT_CONNECT_NOW,
             "terminating logical replication worker because this server is a copy of a node",

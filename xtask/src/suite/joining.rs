@@ -25,7 +25,6 @@ checks!("joining":
     none_joins_before_sequences_are_shared,
     grows_from_one_node,
     copied_before_commits_are_durable,
-    a_copy_pulls_nothing_by_a_subscription,
     two_are_dropped_in_a_row,
     no_worker_stays_for_a_dropped_node,
 );
@@ -220,15 +219,15 @@ pub(super) fn own_cluster(a: &Arena, name: &str) -> Result<Arena> {
 }
 
 /// A base backup on its way to become a node.
-struct New {
-    server: Server,
+pub(super) struct New {
+    pub(super) server: Server,
     from: usize,
     end: String,
 }
 
 impl New {
     /// Steps 1 to 5 of the manual: adds the node on `from`, copies that one, starts the copy.
-    fn copy(a: &Arena, from: usize, port: u16) -> Result<Self> {
+    pub(super) fn copy(a: &Arena, from: usize, port: u16) -> Result<Self> {
         let conninfo = Server::new(0, &a.cluster.dir, port).conninfo();
         let id = admin(a, from)?.one(&format!("SELECT mtm.add_node('{conninfo}')"))?;
         let id: usize = id.parse()?;
@@ -239,7 +238,7 @@ impl New {
     }
 
     /// Step 6.
-    fn join(&self, a: &Arena) -> Result<(), SqlError> {
+    pub(super) fn join(&self, a: &Arena) -> Result<(), SqlError> {
         let (id, end) = (self.server.id, &self.end);
         let session = admin(a, self.from)?;
         session.run(&format!("SELECT mtm.join_node({id}, '{end}')")).map(drop)
@@ -570,57 +569,6 @@ fn wrong_steps_are_refused(a: &Arena) -> Result<()> {
     all_online(&own)?;
     equal(&own)?;
     own.cluster.destroy()
-}
-
-/// What it took from the publisher's slot, the cluster would never get.
-fn a_copy_pulls_nothing_by_a_subscription(a: &Arena) -> Result<()> {
-    if a.cluster.kind != Kind::Multimaster {
-        return Ok(());
-    }
-    let mut own = Arena::new(a.cluster.another(
-        "pulls",
-        &[
-            ("wal_retrieve_retry_interval", "200ms"),
-            ("max_prepared_transactions", "600"),
-            ("max_worker_processes", "700"),
-        ],
-    )?);
-    let (publisher, port) =
-        (own.cluster.node(2)?.connect_as("postgres", "xtask")?, own.cluster.node(2)?.port);
-    let table = "CREATE TABLE public.j_pulled(id int PRIMARY KEY)";
-    publisher.run(&format!("{table}; CREATE PUBLICATION p FOR ALL TABLES"))?;
-    publisher.run("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")?;
-    own.run(1, table)?;
-    own.run(
-        1,
-        &format!(
-            "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1 port={port} dbname=postgres user=mtm' PUBLICATION p
-             WITH (create_slot = false, copy_data = false)"
-        ),
-    )?;
-    let new = New::copy(&own, 1, free_port(&own)?)?;
-    own.run(1, "ALTER SUBSCRIPTION s DISABLE")?;
-    super::concurrently::comes_true(&own, 1, "SELECT pid IS NULL FROM pg_stat_subscription")?;
-    publisher.run("INSERT INTO public.j_pulled VALUES (1)")?;
-    let (copy, count) =
-        (new.server.connect_as(DATABASE, "mtm_admin")?, "SELECT count(*) FROM j_pulled");
-    let has_pulled = until("the copy's worker has tried", GO_ON_WITHIN, || {
-        let has_pulled = copy.one(count)? == "1";
-        Ok((has_pulled
-            || new.server.log_tail(1000).contains("worker because this server is a copy"))
-        .then_some(has_pulled))
-    })?;
-    drop(copy);
-    new.join(&own)?;
-    own.cluster.nodes.push(new.server);
-    all_online(&own)?;
-    own.run(1, "ALTER SUBSCRIPTION s ENABLE")?;
-    if !has_pulled {
-        until("all have the row", GO_ON_WITHIN, || own.expect(count, "1").map(Some))?;
-    }
-    own.cluster.destroy()?;
-    ensure!(!has_pulled, "the copy alone has the row");
-    Ok(())
 }
 
 /// Right after a change a node has not heard yet that the others are online again.

@@ -32,6 +32,7 @@ mod concurrently_races;
 mod conflicts;
 mod contested_rows;
 mod continuous;
+mod copied_subscriptions;
 mod crowds;
 mod custom_settings;
 mod cut;
@@ -367,6 +368,7 @@ const GROUPS: &[&[Check]] = &[
     optimistic::CHECKS,
     replay::CHECKS,
     joining::CHECKS,
+    copied_subscriptions::CHECKS,
     standby::CHECKS,
     beside::CHECKS,
     leaving::CHECKS,

@@ -23,6 +23,7 @@ checks!("schema_waits":
     rows_that_refer_to_a_changed_table,
     writers_go_on_without_row_locks,
     no_longer_than_lock_timeout,
+    but_as_long_for_each_table,
     no_longer_than_statement_timeout,
     nor_for_what_it_reads_there,
     its_own_proxy_is_no_timeout,
@@ -353,6 +354,25 @@ fn nobody_waits(a: &Arena, table: &str) -> Result<()> {
 
 fn no_longer_than_lock_timeout(a: &Arena) -> Result<()> {
     ends_after_a_second(a, "sw_lock_timeout", "lock_timeout", "55P03")
+}
+
+fn but_as_long_for_each_table(a: &Arena) -> Result<()> {
+    let tables = ["sw_each1", "sw_each2", "sw_each3", "sw_each4"];
+    a.run(1, &tables.map(|table| format!("CREATE TABLE {table}(id int PRIMARY KEY);")).concat())?;
+    let readers = tables.map(|table| writer(a, 2, &format!("TABLE {table}")));
+    let changer = a.on(1)?.patience(SOON);
+    changer.run("SET lock_timeout = '2s'")?;
+    while_waits(a, 1, &changer, &format!("TRUNCATE {}", tables.join(", ")), || {
+        tables.into_iter().zip(readers).try_for_each(|(table, reader)| {
+            let has_waited = format!(
+                "SELECT count(*) > 0 FROM pg_locks WHERE relation = '{table}'::regclass
+                 AND waitstart < clock_timestamp() - interval '600 ms'"
+            );
+            super::concurrently::comes_true(a, 2, &has_waited)?;
+            Ok(reader?.run("COMMIT").map(drop)?)
+        })
+    })??;
+    Ok(())
 }
 
 fn no_longer_than_statement_timeout(a: &Arena) -> Result<()> {

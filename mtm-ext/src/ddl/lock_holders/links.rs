@@ -24,6 +24,8 @@ pub(super) struct Link {
     /// How many answers are still to come.
     open: usize,
     last: Answer,
+    /// When that came. A proxy tells of each lock for which it begins to wait.
+    answered: Instant,
     is_sent: bool,
 }
 
@@ -94,10 +96,10 @@ impl Links {
         Some((link.node, Interest { fd: link.conn.fd(), read: true, write: !link.is_sent }))
     }
 
-    /// A node on which somebody is in the way of the last order.
-    pub(super) fn waiting(&self) -> Option<NodeId> {
+    /// The node on which somebody has been in the way of one lock of the last order for the longest time, and since when.
+    pub(super) fn waiting(&self) -> Option<(Instant, NodeId)> {
         let waits = |link: &&Link| link.open == 1 && link.last == Answer::Waits;
-        self.all.iter().find(waits).map(|link| link.node)
+        self.all.iter().filter(waits).map(|link| (link.answered, link.node)).min()
     }
 
     /// What one has answered to the last order that has not done it.
@@ -115,6 +117,7 @@ impl Link {
             match self.conn.copy_data()? {
                 CopyIn::Data(bytes) => {
                     self.last = Answer::decode(&bytes).ok_or_else(broken)?;
+                    self.answered = proc::now();
                     if self.last != Answer::Waits {
                         self.open = self.open.checked_sub(1).ok_or_else(broken)?;
                     }
@@ -135,5 +138,14 @@ pub(super) fn connect(node: NodeId, since: u64) -> Result<Link, ConnError> {
     let way = shmem::way(node);
     let mut conn = sessions::connect(node, PREPARE)?;
     conn.start_copy("CALL pg_temp.mtm_lock_proxy()")?;
-    Ok(Link { node, way, conn, since, open: 0, last: Answer::Done, is_sent: true })
+    Ok(Link {
+        node,
+        way,
+        conn,
+        since,
+        open: 0,
+        last: Answer::Done,
+        answered: proc::now(),
+        is_sent: true,
+    })
 }

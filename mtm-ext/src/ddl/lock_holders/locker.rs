@@ -14,7 +14,7 @@ use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::{lockwait, proc, shmem, timeouts};
 use crate::report;
 use core::cell::{Cell, RefCell};
-use mtm_core::{Gid, Instant, NodeId};
+use mtm_core::{Gid, NodeId};
 use mtm_node::lock_manager::{Awaiting, Locker, Purpose, Row, Strength, Used};
 use pgrx::PgSqlErrorCode;
 use pgrx::pg_sys;
@@ -92,7 +92,7 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
     }
     let places: Vec<_> = targets.iter().map(|target| (target.place.clone(), target.kind)).collect();
     let (used, begun) = (used(&targets), proc::now());
-    let (mut since_waits, mut unreached) = (None, Unreached::default());
+    let (mut in_vain_us, mut unreached) = (0, Unreached::default());
     LOCKS.set(true);
     loop {
         let (had, number) = ((callbacks().rows_locked)(), NUMBER.get() + 1);
@@ -124,7 +124,7 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
         let waits = policy == Policy::Wait;
         let has_all = places.chunks(MOST_TABLES).all(|some| {
             send(&Order::Lock(Lock { locker, number, waits, places: some.to_vec() }));
-            await_answers(&mut since_waits, &some[0].0, need)
+            await_answers(&mut in_vain_us, &some[0].0, need)
         });
         shmem::row_locks(|locks| locks.await_proxies(me(), None));
         let without = (has_all && need != Need::Change).then(|| without_proxy(number)).flatten();
@@ -251,8 +251,9 @@ const fn strength(mode: u8) -> Strength {
     }
 }
 
-/// Until all proxies have their locks; `false` if this locker is to step back.
-fn await_answers(since_waits: &mut Option<Instant>, first: &Place, need: Need) -> bool {
+/// Until all proxies have their locks; `false` if this locker is to step back. As on one server, `lock_timeout` is for each
+/// lock; but it counts the waits that were given up so, or there might be no end.
+fn await_answers(in_vain_us: &mut u64, first: &Place, need: Need) -> bool {
     let mut search = proc::now().plus_us(timeouts::deadlock_us());
     loop {
         let members = shmem::other_members();
@@ -264,18 +265,20 @@ fn await_answers(since_waits: &mut Option<Instant>, first: &Place, need: Need) -
             None => {}
         }
         let Some((_, interest)) = next else { return true };
+        let (now, waiting) = (proc::now(), LINKS.with_borrow(Links::waiting));
+        // Waits for somebody's lock count, not those for answers.
+        let waited = *in_vain_us + waiting.map_or(0, |(since, _)| now.since(since));
         match shmem::row_locks(|locks| locks.awaiting(me())) {
             Awaiting::Deadlock => report::deadlock(),
-            Awaiting::StepsBack => return false,
+            Awaiting::StepsBack => {
+                *in_vain_us = waited;
+                return false;
+            }
             Awaiting::Waits => {}
         }
-        let now = proc::now();
-        // It is for waits for somebody's lock, not for answers.
-        let waiting = LINKS.with_borrow(Links::waiting);
-        let left = waiting
-            .and_then(|_| timeouts::lock_us())
-            .map(|limit| limit.saturating_sub(now.since(*since_waits.get_or_insert(now))));
-        if let (Some(node), Some(0)) = (waiting, left) {
+        let left =
+            waiting.and_then(|_| timeouts::lock_us()).map(|limit| limit.saturating_sub(waited));
+        if let (Some((_, node)), Some(0)) = (waiting, left) {
             expire(node);
         }
         if !serves() {

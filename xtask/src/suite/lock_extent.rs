@@ -129,6 +129,9 @@ fn also_what_hangs_on_the_table(a: &Arena) -> Result<()> {
         "ALTER TABLE @.events ATTACH PARTITION @.joins FOR VALUES IN (1)",
         "ALTER TABLE @.numbered SET SCHEMA @_other",
         "ALTER TABLE @.numbered SET UNLOGGED",
+        "ALTER TABLE @.joins ADD IF NOT EXISTS id int REFERENCES @.numbered",
+        "ALTER TABLE @.joins ADD IF NOT EXISTS other int REFERENCES @.numbered",
+        "ALTER TABLE @.joins DROP id, ADD IF NOT EXISTS id int REFERENCES @.numbered",
     ];
     lock_the_same(a, "le_hung", &changes)
 }

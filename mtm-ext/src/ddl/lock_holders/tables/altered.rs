@@ -40,8 +40,10 @@ impl Tables {
             if alter.objtype == ObjectType::OBJECT_TYPE {
                 self.typed(table);
             }
-            for command in commands {
-                self.command(table, &*command);
+            for &command in &commands {
+                if !adds_nothing(table, &*command, &commands) {
+                    self.command(table, &*command);
+                }
                 // With ONLY its children keep as their own what it drops.
                 let drops = [AlterTableType::AT_DropColumn, AlterTableType::AT_DropConstraint];
                 if !(*alter.relation).inh && drops.contains(&(*command).subtype) {
@@ -206,6 +208,27 @@ impl Tables {
             }
         }
     }
+}
+
+/// Whether a command is ADD COLUMN IF NOT EXISTS of one that is there, and that none of `all` drops.
+///
+/// # Safety
+/// Commands of the parser for this table.
+unsafe fn adds_nothing(
+    table: Oid,
+    command: &pg_sys::AlterTableCmd,
+    all: &[*mut pg_sys::AlterTableCmd],
+) -> bool {
+    // SAFETY: the caller's promise: this kind comes with a column. A cache look-up, which gives 0 for what is missing.
+    command.subtype == AlterTableType::AT_AddColumn
+        && command.missing_ok
+        && unsafe {
+            let name = (*command.def.cast::<pg_sys::ColumnDef>()).colname;
+            let drops = |one: &pg_sys::AlterTableCmd| {
+                one.subtype == AlterTableType::AT_DropColumn && bytes(one.name) == bytes(name)
+            };
+            pg_sys::get_attnum(table, name) != 0 && !all.iter().any(|one| drops(&**one))
+        }
 }
 
 /// Whether a command makes a column NOT NULL that is not.

@@ -28,6 +28,7 @@ checks!("lock_extent":
     a_field_of_another_type_locks_the_tables_that_check_it,
     a_policy_goes_with_the_last_of_its_roles,
     all_in_a_tablespace_are_locked,
+    an_index_that_is_renamed_as_a_table_waits_for_writers,
 );
 
 /// A partitioned table and one that is inherited from, each with all that can be changed.
@@ -447,4 +448,12 @@ fn all_in_a_tablespace_are_locked(a: &Arena) -> Result<()> {
     a.run(1, "DROP SCHEMA le_space CASCADE")?;
     on_all("DROP TABLESPACE le_space")?;
     locked
+}
+
+/// Unlike ALTER INDEX, that locks it against everybody.
+fn an_index_that_is_renamed_as_a_table_waits_for_writers(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE le_swapped(id int PRIMARY KEY); INSERT INTO le_swapped VALUES (1)")?;
+    let update = "UPDATE le_swapped SET id = id + 1";
+    follows(a, update, "ALTER TABLE le_swapped_pkey RENAME TO le_old_key")?;
+    follows(a, update, "ALTER TABLE le_old_key RENAME id TO number")
 }

@@ -63,6 +63,11 @@ unsafe fn excludes_everybody(stmt: *const pg_sys::Node) -> bool {
                 pg_sys::AlterTableGetLockLevel((*stmt.cast::<pg_sys::AlterTableStmt>()).cmds)
                     == pg_sys::AccessExclusiveLock.cast_signed()
             }
+            // Only ALTER INDEX ... RENAME TO is content with less.
+            NodeTag::T_RenameStmt => {
+                let rename = &*stmt.cast::<pg_sys::RenameStmt>();
+                !rename.relation.is_null() && rename.renameType != ObjectType::OBJECT_INDEX
+            }
             other => other == NodeTag::T_AlterObjectDependsStmt,
         }
     }

@@ -134,6 +134,9 @@ impl Tables {
                 NodeTag::T_RenameStmt => {
                     let rename = &*stmt.cast::<pg_sys::RenameStmt>();
                     let table = tables.named(rename.relation, Recursion::of_rename(rename), ALL, 0);
+                    if rename.renameType != ObjectType::OBJECT_INDEX {
+                        tables.table_of_index(table);
+                    }
                     tables.composite(rename.renameType, rename.object);
                     if rename.renameType == ObjectType::OBJECT_ATTRIBUTE {
                         tables.typed(table);

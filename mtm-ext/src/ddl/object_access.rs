@@ -1,5 +1,6 @@
 //! The server's object access hook: what it reports is noted, or refused.
 
+use super::describe::PARENTS;
 use super::effects::Effect;
 use super::session::replicates;
 use super::touched_relations::touch;
@@ -39,6 +40,9 @@ unsafe extern "C-unwind" fn object_access(
         if access == pg_sys::ObjectAccessType::OAT_NAMESPACE_SEARCH {
             return super::lent_schema::searched(object, arg.cast());
         }
+        if access == pg_sys::ObjectAccessType::OAT_POST_ALTER && class.to_u32() == PARENTS {
+            parent_changed(object, (*arg.cast::<pg_sys::ObjectAccessPostAlter>()).auxiliary_id);
+        }
         is_internal(access, arg)
     };
     note(access, class, object, sub, internal);
@@ -62,6 +66,14 @@ unsafe fn is_internal(access: pg_sys::ObjectAccessType::Type, arg: *mut core::ff
             }
             _ => false,
         }
+    }
+}
+
+/// A table has got this parent, or lost it.
+#[pgrx::pg_guard]
+extern "C-unwind" fn parent_changed(table: pg_sys::Oid, parent: pg_sys::Oid) {
+    if statement_stack::detaches_in_steps() {
+        super::lock_holders::lock_for_last_step(table, parent);
     }
 }
 

@@ -31,6 +31,8 @@ pub(super) struct Running {
     pub(super) renamed: Option<(pg_sys::Oid, pg_sys::Oid)>,
     /// The table that is locked while it alters one of its indexes.
     pub(super) indexed: Option<pg_sys::Oid>,
+    /// Whether it is this session's user's DETACH PARTITION ... CONCURRENTLY, or FINALIZE.
+    pub(super) detaches_in_steps: bool,
     /// Columns to which it gives a default.
     pub(super) defaults: Vec<Vec<u8>>,
     /// Whether it adds one whose default is more than a literal.
@@ -224,6 +226,11 @@ pub(super) fn copied_identities() -> Option<(Vec<pg_sys::Oid>, pg_sys::Oid)> {
         let running = &all.last().filter(|entry| !entry.running.copied.is_empty())?.running;
         Some((running.copied.clone(), running.effects.new_table()?))
     })
+}
+
+/// [`Running::detaches_in_steps`] of the innermost one.
+pub(super) fn detaches_in_steps() -> bool {
+    RUNNING.with_borrow(|all| all.last().is_some_and(|entry| entry.running.detaches_in_steps))
 }
 
 /// Whether none is running.

@@ -266,6 +266,8 @@ unsafe extern "C-unwind" fn before(
     // SAFETY: the server's argument.
     running.relabels = unsafe { tag((*pstmt).utilityStmt) } == NodeTag::T_SecLabelStmt;
     // SAFETY: the server's argument.
+    running.detaches_in_steps = origin && unsafe { concurrently::detaches((*pstmt).utilityStmt) };
+    // SAFETY: the server's argument.
     unsafe { refuse_before_commits(pstmt, &mut running) };
     let course = match origin {
         // SAFETY: the server's arguments.

@@ -118,6 +118,7 @@ mod overtaken;
 mod own_obstacles;
 mod owners;
 mod partition;
+mod partition_waits;
 mod past_the_cluster;
 mod peers;
 mod pending_checks;
@@ -302,6 +303,7 @@ const GROUPS: &[&[Check]] = &[
     many_rows::CHECKS,
     table_locks::CHECKS,
     lock_extent::CHECKS,
+    partition_waits::CHECKS,
     object_waits::CHECKS,
     dependency_waits::CHECKS,
     statements_in_triggers::CHECKS,

@@ -108,6 +108,15 @@ pub(super) unsafe fn commits(stmt: *const pg_sys::Node) -> bool {
     unsafe { kind(stmt) }.is_some()
 }
 
+/// Whether a statement detaches a partition CONCURRENTLY, or does the last step of that.
+///
+/// # Safety
+/// `stmt` is a utility statement.
+pub(super) unsafe fn detaches(stmt: *const pg_sys::Node) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { detach::read(stmt) }.is_some()
+}
+
 /// Whether a statement changes an index CONCURRENTLY, while some node may be of the first release.
 ///
 /// # Safety

@@ -200,6 +200,15 @@ pub(super) unsafe fn lock_what_has_come(stmt: *const pg_sys::Node) {
     locker::lock(targets, if nowait { Policy::Ask } else { Policy::Wait }, Need::Exclusion);
 }
 
+/// Within DETACH PARTITION ... CONCURRENTLY or FINALIZE of this session's user, when the server has waited for older queries and
+/// is about to lock the other ends of foreign keys. Before the statement these would be locked for all that wait.
+pub(super) fn lock_for_last_step(partition: Oid, table: Oid) {
+    if locker::is_on() && !shmem::other_members().is_empty() {
+        let targets = Target::all(tables::Tables::of_leaving(partition, table));
+        locker::lock(targets, Policy::Wait, Need::Change);
+    }
+}
+
 /// Before a statement that gives something another name, here or for another node: locks what is named by it on its
 /// way to other nodes, as tables are by their rows, views by REFRESH, sequences by `setval()`.
 ///

@@ -360,15 +360,15 @@ impl Tables {
             if is_temporary || crate::ddl::makes_no_table(create) {
                 return;
             }
-            for list in [create.tableElts, create.constraints] {
-                for node in elements::<pg_sys::Node>(list) {
-                    self.referred(node);
-                }
-            }
             for parent in elements::<pg_sys::RangeVar>(create.inhRelations) {
                 let (table, is_partition) = (look_up(parent), !create.partbound.is_null());
                 if self.own(table, if is_partition { ALL } else { CHANGES }) && is_partition {
                     self.parent_of_new_partition(table);
+                }
+            }
+            for list in [create.tableElts, create.constraints] {
+                for node in elements::<pg_sys::Node>(list) {
+                    self.referred(node);
                 }
             }
         }

@@ -145,6 +145,7 @@ impl Tables {
     /// # Safety
     /// As [`Self::command`].
     unsafe fn attached(&mut self, table: Oid, part: &pg_sys::PartitionCmd) {
+        self.default_partition(table);
         // SAFETY: the caller's promise.
         let part = unsafe { self.named(part.name, Recursion::Partitions, ALL, 0) };
         self.table_of_index(part);
@@ -170,12 +171,27 @@ impl Tables {
                 // Rows that refer to the partition are looked for in the first step, and their constraints go in the last.
                 self.found(REFERRING, relation(table), b"", INDEX);
             } else {
-                self.named(part.name, Recursion::Partitions, ALL, 0);
                 self.default_partition(table);
-                self.found(REFERRING_ROOTS, relation(table), b"", ALL);
-                self.reached(other_ends(REFERRED, table, b""), ROWS);
+                self.named(part.name, Recursion::Partitions, ALL, 0);
+                self.partners_of_parent(table);
             }
         }
+    }
+
+    /// Those of the last step of a DETACH, which the server has begun.
+    pub(in crate::ddl::lock_holders) fn of_leaving(partition: Oid, table: Oid) -> Self {
+        let mut tables = Self::default();
+        tables.add(table, CHANGES);
+        tables.parts(partition, ALL);
+        tables.partners_of_parent(table);
+        tables.all.retain(|one| is_known_elsewhere(one.oid));
+        tables
+    }
+
+    /// The other ends of a table's foreign keys, when it loses a partition.
+    fn partners_of_parent(&mut self, table: Oid) {
+        self.found(REFERRING_ROOTS, relation(table), b"", ALL);
+        self.reached(other_ends(REFERRED, table, b""), ROWS);
     }
 
     /// A partition's foreign key that becomes a part of this one loses its triggers on the table to which it refers.

@@ -122,15 +122,9 @@ fn index(oid: Oid, name: &[u8]) -> Option<Vec<u8>> {
 
 /// The column to which a sequence belongs.
 fn column_of(sequence: Oid) -> Option<Vec<u8>> {
-    let (mut table, mut number) = (pg_sys::InvalidOid, 0);
-    // SAFETY: catalog look-ups inside a transaction, with pointers to our variables; the name is a copy.
-    let column = unsafe {
-        let is_owned = b"ai".iter().any(|&how| {
-            pg_sys::sequenceIsOwned(sequence, how as _, &raw mut table, &raw mut number)
-        });
-        let number = i16::try_from(number).ok().filter(|number| is_owned && *number > 0)?;
-        bytes(pg_sys::get_attname(table, number, true))
-    };
+    let (table, number) = catalog::column_of_sequence(sequence)?;
+    // SAFETY: a catalog look-up inside a transaction; the name is a copy.
+    let column = unsafe { bytes(pg_sys::get_attname(table, number, true)) };
     let (schema, table) = catalog::names(table);
     Some(qualified(&[schema, table, column]))
 }

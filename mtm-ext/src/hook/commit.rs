@@ -127,7 +127,7 @@ pub fn pre_commit(xid: LocalXid) {
 pub(super) fn announce_used_sequences() {
     let all = guc::MONOTONIC_SEQUENCES.get();
     if cluster::replicates()
-        && crate::sequences::announce_used(all)
+        && crate::sequences::announce_used(all, wrote_something_replicated)
         && !wrote_something_replicated()
     {
         xact::mark_replicable();

@@ -442,3 +442,13 @@ pub fn database_name(database: Oid) -> Vec<u8> {
     // SAFETY: a cache look-up, which gives a copy or null.
     unsafe { parse::bytes(pg_sys::get_database_name(database)) }
 }
+
+/// The table and the column to which a sequence belongs. Inside a transaction.
+pub fn column_of_sequence(sequence: Oid) -> Option<(Oid, i16)> {
+    let (mut table, mut number) = (pg_sys::InvalidOid, 0);
+    // SAFETY: catalog look-ups, with pointers to our variables.
+    let is_owned = b"ai".iter().any(|&how| unsafe {
+        pg_sys::sequenceIsOwned(sequence, how as _, &raw mut table, &raw mut number)
+    });
+    Some((table, i16::try_from(number).ok().filter(|number| is_owned && *number > 0)?))
+}

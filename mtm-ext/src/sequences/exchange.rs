@@ -273,8 +273,9 @@ pub(crate) fn function_prepared(function: pg_sys::Oid) {
 }
 
 /// The peers leave out what is below the values this transaction took: `all` with `monotonic_sequences`,
-/// otherwise what lies in earlier blocks ([`Blocks`]). Returns whether there was anything to say.
-pub(crate) fn announce_used(all: bool) -> bool {
+/// otherwise what lies in earlier blocks ([`Blocks`]). Returns whether there was anything to say. Numbers of unlogged rows are
+/// worth no commit on all nodes, unless the transaction `travels` anyway.
+pub(crate) fn announce_used(all: bool, travels: impl Fn() -> bool) -> bool {
     if USE.get() == Some(Use::Reads) && xact::full_xid().is_none() {
         return false;
     }
@@ -285,13 +286,22 @@ pub(crate) fn announce_used(all: bool) -> bool {
         }
         let own = definition(relid);
         let Some(drawn) = last_drawn(relid, &own) else { continue };
-        let last = if all { Some(drawn) } else { news(relid, &own, drawn) };
+        let is_ordered = all && (!numbers_unlogged_rows(relid) || travels());
+        let last = if is_ordered { Some(drawn) } else { news(relid, &own, drawn) };
         let Some(last) = last else { continue };
         let (schema, name) = names(relid);
         emit_about(relid, &Message::Floor { schema, name, last, strict: false });
         said = true;
     }
     said
+}
+
+fn numbers_unlogged_rows(sequence: pg_sys::Oid) -> bool {
+    // SAFETY: cache look-ups of a sequence that is locked, and of its table, which cannot go without it.
+    let is_unlogged =
+        |one| unsafe { pg_sys::get_rel_persistence(one) } as u8 == pg_sys::RELPERSISTENCE_UNLOGGED;
+    is_unlogged(sequence)
+        && catalog::column_of_sequence(sequence).is_some_and(|(table, _)| is_unlogged(table))
 }
 
 /// A bound of the values that this node has handed out; none for a cycle.

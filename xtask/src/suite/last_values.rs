@@ -25,6 +25,7 @@ checks!("last_values":
     the_last_value_is_given_back,
     the_next_value_may_become_the_least,
     reading_it_is_no_write,
+    nor_is_an_unlogged_row_with_a_number,
     looking_at_the_next_one_sets_nobody_back,
     setting_it_back_is_repeated,
     but_sets_back_only_once,
@@ -181,6 +182,28 @@ fn reading_it_is_no_write(a: &Arena) -> Result<()> {
     }
     let last = one.one("SELECT greatest(nextval('lv_read'), lastval())")?;
     a.expect("SELECT last_value FROM lv_read", &last)
+}
+
+/// Such rows stay on their node, and are to cost no round trip.
+fn nor_is_an_unlogged_row_with_a_number(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    a.run(
+        1,
+        "CREATE UNLOGGED TABLE lv_staged(id serial, n bigint GENERATED ALWAYS AS IDENTITY);
+         CREATE TABLE lv_final(id int PRIMARY KEY); CREATE UNLOGGED SEQUENCE lv_tickets",
+    )?;
+    let (one, insert) = (session(a, 1)?, "INSERT INTO lv_staged DEFAULT VALUES");
+    one.run(insert)?;
+    let is_told = "SELECT a.is_called OR b.is_called FROM lv_staged_id_seq a, lv_staged_n_seq b";
+    ensure!(a.ask(2, is_told)? == "f", "{insert} is committed on other nodes");
+    let kept = one.one("INSERT INTO lv_final VALUES (nextval('lv_staged_id_seq')) RETURNING id")?;
+    a.expect("SELECT last_value FROM lv_staged_id_seq", &kept)?;
+    a.expect(
+        "SELECT last_value FROM lv_tickets WHERE is_called",
+        &one.one("SELECT nextval('lv_tickets')")?,
+    )
 }
 
 fn looking_at_the_next_one_sets_nobody_back(a: &Arena) -> Result<()> {

@@ -52,9 +52,13 @@ pub(super) unsafe fn spend_on(plan: pg_sys::SPIPlanPtr) {
         {
             node.total_cost
         }
-        // The planner counts all the rows that a key has on average.
         NodeTag::T_IndexScan | NodeTag::T_IndexOnlyScan | NodeTag::T_BitmapIndexScan => {
-            node.total_cost / node.plan_rows.max(1.0)
+            // SAFETY: its tag says so.
+            match unsafe { has_prefix(node) } {
+                // The planner counts all the rows that a key has on average.
+                true => node.total_cost / node.plan_rows.max(1.0),
+                false => node.total_cost,
+            }
         }
         _ => 0.0,
     };
@@ -68,4 +72,22 @@ pub(super) unsafe fn spend_on(plan: pg_sys::SPIPlanPtr) {
         pg_sys::ReleaseCachedPlan(generic, pg_sys::CurrentResourceOwner);
         cost
     });
+}
+
+/// Whether a scan knows values of the first columns of its index, and of no later one. Otherwise it passes over other keys.
+///
+/// # Safety
+/// A scan of an index, in a plan.
+unsafe fn has_prefix(scan: *const pg_sys::Plan) -> bool {
+    // SAFETY: the tags say what the nodes are. The only columns in these conditions are those of the index.
+    unsafe {
+        let conditions = match (*scan).type_ {
+            NodeTag::T_IndexScan => (*scan.cast::<pg_sys::IndexScan>()).indexqual,
+            NodeTag::T_IndexOnlyScan => (*scan.cast::<pg_sys::IndexOnlyScan>()).indexqual,
+            _ => (*scan.cast::<pg_sys::BitmapIndexScan>()).indexqual,
+        };
+        let columns = parse::elements::<pg_sys::Var>(pg_sys::pull_var_clause(conditions.cast(), 0));
+        let columns: Vec<i16> = columns.into_iter().map(|column| (*column).varattno).collect();
+        columns.iter().max().is_some_and(|last| (1..*last).all(|before| columns.contains(&before)))
+    }
 }

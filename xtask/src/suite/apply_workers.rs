@@ -268,7 +268,21 @@ fn none_is_needed_for_look_ups(a: &Arena) -> Result<()> {
          INSERT INTO aw_parts SELECT 1, generate_series(1, 20)",
     )?;
     expect_worker(a, "DELETE FROM aw_parts", "the receiver has read a tenant's rows 20 times")?;
-    a.run(1, "DROP TABLE aw_things, aw_notes, aw_spread").map(drop)
+    // The key is in an index, but all of that is read.
+    a.run(
+        1,
+        "CREATE TABLE aw_kinds(id int PRIMARY KEY); INSERT INTO aw_kinds SELECT generate_series(1, 340);
+         CREATE TABLE aw_sorted(at int, kind int REFERENCES aw_kinds, filling text) WITH (fillfactor = 10);
+         INSERT INTO aw_sorted SELECT g, g % 300 + 1, repeat('x', 400) FROM generate_series(1, 12000) g;
+         CREATE INDEX ON aw_sorted(at, kind)",
+    )?;
+    a.run(2, "ANALYZE aw_sorted")?;
+    expect_worker(
+        a,
+        "DELETE FROM aw_kinds WHERE id > 300",
+        "the receiver has read an index 40 times",
+    )?;
+    a.run(1, "DROP TABLE aw_things, aw_notes, aw_spread, aw_sorted").map(drop)
 }
 
 /// Indexes as frameworks make them call nothing that a user has written.

@@ -309,36 +309,21 @@ impl Server {
 
     /// Lets the copy begin as the node's log left off, under the address that it is to have.
     pub(crate) fn configure(&self, port: Option<&str>) -> Result<()> {
-        let mut text = String::from("\n# mtmctl join\n");
-        for (name, value) in RECOVERY {
-            text.push_str(&format!("{name} = '{value}'\n"));
-        }
-        if let (Some(port), None) = (port, &self.debian) {
-            text.push_str(&format!("port = {port}\n"));
-        }
-        let write = || -> std::io::Result<()> {
-            let file = self.data.join("postgresql.auto.conf");
-            fs::OpenOptions::new().append(true).open(file)?.write_all(text.as_bytes())?;
-            fs::write(self.data.join("recovery.signal"), "")
-        };
-        write().with_context(|| format!("could not write settings into {}", self.name()))
+        let port = port.filter(|_| self.debian.is_none()).map(|port| ("port", port));
+        let settings: Vec<_> = RECOVERY.into_iter().chain(port).collect();
+        append(&self.data.join("postgresql.auto.conf"), &settings)?;
+        fs::write(self.data.join("recovery.signal"), "")
+            .with_context(|| format!("could not write into {}", self.name()))
     }
 
     /// Appends a setting to a file of the data directory; `false` if it has no such file.
-    pub(crate) fn set_in(&self, file: &Path, (name, value): Setting) -> Result<bool> {
+    pub(crate) fn set_in(&self, file: &Path, setting: Setting) -> Result<bool> {
         let is_inside = file.components().all(|part| matches!(part, Component::Normal(_)));
         let file = self.data.join(file);
         if !is_inside || !file.is_file() {
             return Ok(false);
         }
-        let text = format!("\n# mtmctl join\n{name} = '{value}'\n");
-        // It is ours, and may be read-only like its original.
-        let written = fs::metadata(&file).map(|file| file.permissions()).and_then(|before| {
-            fs::set_permissions(&file, fs::Permissions::from_mode(before.mode() | 0o200))?;
-            fs::OpenOptions::new().append(true).open(&file)?.write_all(text.as_bytes())?;
-            fs::set_permissions(&file, before)
-        });
-        written.map(|()| true).with_context(|| format!("could not write to \"{}\"", file.display()))
+        append(&file, &[setting]).map(|()| true)
     }
 
     /// Takes back what only the first start needed.
@@ -348,6 +333,18 @@ impl Server {
         }
         Ok(())
     }
+}
+
+/// Appends settings to a file of a copy. It is ours, and may be read-only like its original.
+fn append(file: &Path, settings: &[(&str, &str)]) -> Result<()> {
+    let lines = settings.iter().map(|(name, value)| format!("{name} = '{value}'\n"));
+    let text = format!("\n# mtmctl join\n{}", lines.collect::<String>());
+    let written = fs::metadata(file).map(|file| file.permissions()).and_then(|before| {
+        fs::set_permissions(file, fs::Permissions::from_mode(before.mode() | 0o200))?;
+        fs::OpenOptions::new().append(true).open(file)?.write_all(text.as_bytes())?;
+        fs::set_permissions(file, before)
+    });
+    written.with_context(|| format!("could not write to \"{}\"", file.display()))
 }
 
 /// Whether a data directory has at most what [`Server::copy_from`] has made, and that has become neither a node nor a server

@@ -38,6 +38,9 @@ pub const fn next_look_us(age_us: u64) -> u64 {
 /// How long an apply waits behind a statement CONCURRENTLY that waits for other nodes itself.
 const STEPS_US: u64 = 1_000_000;
 
+/// For so long it waits behind somebody who waits for a relation, unless that is known to be a circle.
+const BEHIND_RELATION_US: u64 = 1_000_000;
+
 /// Work younger than this is under way, not waiting.
 const YOUNG_US: u64 = 700;
 
@@ -236,7 +239,7 @@ fn decide_between(theirs: &Gid, worker: proc::ProcNo, blockers: &[proc::ProcNo])
         let Some(ours) = announced(*blocker) else { continue };
         // Some locks are held for a moment only, as that for a new page: it may have been announced
         // after it let go of one.
-        if !rivals(worker).contains(blocker) {
+        if !rivals(worker).contains(blocker) || may_end_by_itself(theirs, worker, *blocker) {
             continue;
         }
         let theirs_wins = judge(*theirs, ours) == Verdict::AbortHolder;
@@ -258,6 +261,23 @@ fn decide_between(theirs: &Gid, worker: proc::ProcNo, blockers: &[proc::ProcNo])
         return true;
     }
     false
+}
+
+/// Whether a worker waits for an announced transaction only behind somebody who waits for a relation, as REINDEX does for an
+/// index's readers. Such two need have nothing in common: it is a circle when the one waits on the other's origin, too.
+fn may_end_by_itself(theirs: &Gid, worker: proc::ProcNo, blocker: proc::ProcNo) -> bool {
+    let mut between = rivals(worker);
+    between.retain(|one| lockwait::awaited_relation(*one).is_some());
+    let waits_there = |state: &mut shmem::NodeState| {
+        let lock_wait = state.backends.get(blocker as usize).and_then(|one| one.lock_wait);
+        lock_wait.is_some_and(|(node, ..)| node == theirs.origin)
+    };
+    !between.is_empty()
+        && lockwait::waited_us(worker) < BEHIND_RELATION_US
+        && !proxies::chain(worker, &[workers(|_, _| true), between].concat())
+            .procs
+            .contains(&blocker)
+        && !shmem::node(waits_there)
 }
 
 /// For a transaction of another node that needs the name of a user's transaction, which `holder`

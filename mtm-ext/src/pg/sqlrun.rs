@@ -196,6 +196,24 @@ pub fn without_snapshot(body: impl FnOnce()) {
     }
 }
 
+/// The same in a worker: new snapshots take the places of all active ones.
+///
+/// # Safety
+/// Inside a transaction in READ COMMITTED; nothing refers to these snapshots, and who has pushed one only pops it.
+pub unsafe fn with_snapshots_put_off(body: impl FnOnce()) {
+    // SAFETY: the caller's promise. After an ERROR the rollback does not miss them.
+    unsafe {
+        let mut active = 0;
+        while pg_sys::ActiveSnapshotSet() {
+            pg_sys::PopActiveSnapshot();
+            active += 1;
+        }
+        pg_sys::InvalidateCatalogSnapshot();
+        body();
+        (0..active).for_each(|_| pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()));
+    }
+}
+
 /// A relation's name, without its schema; empty if it is gone.
 pub fn relation_name(relation: pg_sys::Oid) -> String {
     // SAFETY: a syscache lookup inside a transaction; the copy is palloc'd.

@@ -129,6 +129,7 @@ mod raw_client;
 mod recipes;
 mod referee;
 mod refused_first;
+mod reindex_waits;
 mod remote_calls;
 mod renames;
 mod renewal;
@@ -304,6 +305,7 @@ const GROUPS: &[&[Check]] = &[
     table_locks::CHECKS,
     lock_extent::CHECKS,
     partition_waits::CHECKS,
+    reindex_waits::CHECKS,
     object_waits::CHECKS,
     dependency_waits::CHECKS,
     statements_in_triggers::CHECKS,

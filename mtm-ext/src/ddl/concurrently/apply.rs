@@ -287,8 +287,15 @@ unsafe fn drop(stmt: *const pg_sys::DropStmt, flags: Flags) -> bool {
             check(index, Right::Drop, unsafe { pg_sys::GetUserId() });
             let lock = pg_sys::ShareUpdateExclusiveLock.cast_signed();
             // The server's own lock, a moment earlier: it does not expect the index to go during the wait.
+            let table = table_of(index);
             // SAFETY: inside a transaction any OID can be locked, also one that is gone by then.
-            unsafe { pg_sys::LockRelationOid(table_of(index), lock) };
+            let take = || unsafe { pg_sys::LockRelationOid(table, lock) };
+            match replays() {
+                true => take(),
+                // A client's REINDEX CONCURRENTLY that has it waits for older snapshots.
+                // SAFETY: those of this statement, which has read nothing yet, and is in no subtransaction.
+                false => unsafe { sqlrun::with_snapshots_put_off(take) },
+            }
             keep_name(index);
             changed_objects::leave_out(pg_sys::RelationRelationId, index);
             // SAFETY: nobody uses it any more, so the table's users do not have to wait.

@@ -201,15 +201,17 @@ unsafe extern "C-unwind" fn before_query(desc: *mut pg_sys::QueryDesc, later: &m
     }
 }
 
-/// A query goes on with an older snapshot. With NOWAIT or SKIP LOCKED it must still meet no lock of an acknowledged
-/// transaction.
+/// A query goes on with an older snapshot. With NOWAIT, SKIP LOCKED or a short `lock_timeout` it must still meet no lock of an
+/// acknowledged transaction.
 ///
 /// # Safety
 /// It is about to run.
 unsafe fn await_locks(query: &pg_sys::QueryDesc) {
     // SAFETY: the caller's promise.
     unsafe {
-        if !lookups::waits_for_locks(query) {
+        if let Some(tables) = of_impatient(&*query.plannedstmt) {
+            await_ends(&tables);
+        } else if !lookups::waits_for_locks(query) {
             await_ends(&lookups::read_by(query, None));
         }
     }
@@ -630,24 +632,36 @@ unsafe fn read_by(query: &pg_sys::QueryDesc, later: &mut Places) -> Option<Reads
         if !reads && !shares_its_snapshot(query) {
             return None;
         }
-        let locks = !plan.resultRelations.is_null() || !plan.rowMarks.is_null();
-        let is_impatient = locks && has_short_lock_timeout();
-        // No plan names the partitions into which its rows go.
-        let needs_all = is_impatient && written_relations(plan).any(is_partitioned)
-            || DIRECT.get() == statement_hooks::transaction()
-                && (calls || written_relations(plan).any(calls_functions));
-        Some(match (needs_all, is_impatient) {
-            (true, _) => Reads::ALL,
-            (false, true) => lookups::named_by(plan),
-            (false, false) => {
-                lookups::read_by(query, runtime_keys::can_wait(plan).then_some(later))
-            }
+        if DIRECT.get() == statement_hooks::transaction()
+            && (calls || written_relations(plan).any(calls_functions))
+        {
+            return Some(Reads::ALL);
+        }
+        of_impatient(plan).or_else(|| {
+            Some(lookups::read_by(query, runtime_keys::can_wait(plan).then_some(later)))
         })
     }
 }
 
+/// What a plan waits for that writes or locks with a short `lock_timeout`.
+///
+/// # Safety
+/// It is about to run; the tables that it changes are locked.
+unsafe fn of_impatient(plan: &pg_sys::PlannedStmt) -> Option<Reads> {
+    let locks = !plan.resultRelations.is_null() || !plan.rowMarks.is_null();
+    // SAFETY: the caller's promise.
+    (locks && has_short_lock_timeout()).then(|| unsafe {
+        // No plan names the partitions into which its rows go.
+        if written_relations(plan).any(is_partitioned) {
+            Reads::ALL
+        } else {
+            lookups::named_by(plan)
+        }
+    })
+}
+
 /// Whether it could end a wait for the locks of an acknowledged transaction, which stay until a lost origin is left out.
-fn has_short_lock_timeout() -> bool {
+pub(crate) fn has_short_lock_timeout() -> bool {
     let settled_us = 2_000 * u64::from(guc::HEARTBEAT_RECV_TIMEOUT.get().unsigned_abs());
     timeouts::lock_us().is_some_and(|us| us < settled_us)
 }

@@ -613,10 +613,13 @@ fn so_they_are_for_an_older_snapshot(a: &Arena) -> Result<()> {
          CREATE TABLE fr_try(id serial PRIMARY KEY, task int REFERENCES fr_task)",
     )?;
     let (writer, taker) = (a.on(1)?, a.on(2)?);
-    let take = "TABLE fr_task FOR UPDATE NOWAIT";
+    let (take, impatient) = ("TABLE fr_task FOR UPDATE", "BEGIN; SET LOCAL lock_timeout = 1");
+    let older = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT";
     for (begin, take) in [
-        ("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT", take),
-        (&format!("BEGIN; DECLARE tasks CURSOR FOR {take}"), "FETCH tasks"),
+        (&format!("BEGIN; {older}"), &format!("{take} NOWAIT")[..]),
+        (&format!("BEGIN; DECLARE tasks CURSOR FOR {take} NOWAIT"), "FETCH tasks"),
+        (&format!("{impatient}; {older}"), take),
+        (&format!("{impatient}; DECLARE tasks CURSOR FOR {take}"), "FETCH tasks"),
     ] {
         for _ in 0..ROUNDS {
             taker.run(begin)?;

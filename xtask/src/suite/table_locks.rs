@@ -9,7 +9,7 @@ use super::value_waits::fails;
 use crate::cluster::Kind;
 use crate::session::Session;
 use crate::wait::until;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 
 checks!("table_locks":
@@ -38,6 +38,7 @@ checks!("table_locks":
     a_sequence_is_changed_between_its_users,
     timeouts_leave_earlier_locks,
     timeouts_are_not_for_the_network,
+    nor_for_commits_that_were_acknowledged,
     nobody_waits_for_who_may_not_change,
     locks_end_with_their_node_or_proxy,
     lockers_among_writers,
@@ -348,6 +349,21 @@ fn timeouts_are_not_for_the_network(a: &Arena) -> Result<()> {
         a.run(node, &format!("CREATE TABLE tl_unused{node}(id int PRIMARY KEY)"))?;
         a.expect(&format!("SELECT count(*) FROM tl_unused{node}"), "0")?;
         a.run(node, &format!("BEGIN; SET lock_timeout = '1ms'; LOCK tl_unused{node}; COMMIT"))?;
+    }
+    Ok(())
+}
+
+/// Other nodes end them a moment later, as after a migration has filled a column.
+fn nor_for_commits_that_were_acknowledged(a: &Arena) -> Result<()> {
+    a.run(1, "CREATE TABLE tl_filled(id serial PRIMARY KEY) WITH (autovacuum_enabled = off)")?;
+    let writer = a.on(1)?;
+    for node in [1, 2] {
+        let locker = a.on(node)?;
+        for _ in 0..40 {
+            writer.run("INSERT INTO tl_filled SELECT FROM generate_series(1, 500)")?;
+            let locked = locker.run("BEGIN; SET LOCAL lock_timeout = 1; LOCK tl_filled; COMMIT");
+            locked.with_context(|| format!("on node {node}"))?;
+        }
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use super::{expire, serves};
 use crate::pg::callbacks::{Got, Policy, callbacks};
 use crate::pg::{lockwait, proc, shmem, timeouts};
 use crate::report;
+use crate::transaction::snapshot::has_short_lock_timeout;
 use core::cell::{Cell, RefCell};
 use mtm_core::{Gid, NodeId};
 use mtm_node::lock_manager::{Awaiting, Locker, Purpose, Row, Strength, Used};
@@ -121,9 +122,9 @@ pub(super) fn lock(mut targets: Vec<Target>, policy: Policy, need: Need) {
         });
         TENTATIVE.set(true);
         let locker = Locker { ticket, steps_back: used == Used::Not, goes_first };
-        let waits = policy == Policy::Wait;
+        let (waits, is_impatient) = (policy == Policy::Wait, has_short_lock_timeout());
         let has_all = places.chunks(MOST_TABLES).all(|some| {
-            send(&Order::Lock(Lock { locker, number, waits, places: some.to_vec() }));
+            send(&Order::Lock(Lock { locker, number, waits, is_impatient, places: some.to_vec() }));
             await_answers(&mut in_vain_us, &some[0].0, need)
         });
         shmem::row_locks(|locks| locks.await_proxies(me(), None));

@@ -44,6 +44,7 @@ use crate::pg::awaits_sessions::AwaitsSessions;
 use crate::pg::callbacks::{Policy, callbacks};
 use crate::pg::parse::tag;
 use crate::pg::{lockwait, proc, session, shmem, sqlrun, timeouts};
+use crate::transaction::snapshot::has_short_lock_timeout;
 use core::cell::RefCell;
 use locker::Need;
 use mtm_core::{Instant, NodeId};
@@ -124,8 +125,9 @@ pub(super) unsafe fn await_users_elsewhere(stmt: *const pg_sys::Node, is_top_lev
         }
     };
     // A commit that is acknowledged elsewhere may still be open here. Other statements wait for its locks.
+    let is_impatient = nowait || has_short_lock_timeout();
     let passed =
-        tables.all.iter().filter(|one| nowait || one.mode < pg_sys::ShareLock.cast_signed());
+        tables.all.iter().filter(|one| is_impatient || one.mode < pg_sys::ShareLock.cast_signed());
     let passed = Reach::tables(passed.map(|table| table.oid));
     if passed != 0 {
         (callbacks().await_promised)(&Reads::with_locks(passed), &mut || (), None);

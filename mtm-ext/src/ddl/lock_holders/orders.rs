@@ -28,6 +28,8 @@ pub(super) struct Lock {
     pub(super) number: u64,
     /// Not with NOWAIT.
     pub(super) waits: bool,
+    /// Its `lock_timeout` could end the wait for a transaction that was acknowledged before.
+    pub(super) is_impatient: bool,
     pub(super) places: Vec<(Place, Kind)>,
 }
 
@@ -95,13 +97,14 @@ impl Order {
         let mut bytes = Vec::new();
         let mut w = Writer::new(&mut bytes);
         match self {
-            Self::Lock(Lock { locker, number, waits, places }) => {
+            Self::Lock(Lock { locker, number, waits, is_impatient, places }) => {
                 w.u8(b'l');
                 locker.ticket.encode(&mut w);
                 w.u8(u8::from(locker.steps_back));
                 w.u8(u8::from(locker.goes_first));
                 w.u64(*number);
                 w.u8(u8::from(*waits));
+                w.u8(u8::from(*is_impatient));
                 w.u32(places.len() as u32);
                 for (place, kind) in places {
                     place.encode(&mut w);
@@ -131,11 +134,12 @@ impl Order {
                     steps_back: r.u8()? != 0,
                     goes_first: r.u8()? != 0,
                 };
-                let (number, waits, mut places) = (r.u64()?, r.u8()? != 0, Vec::new());
+                let (number, waits, is_impatient) = (r.u64()?, r.u8()? != 0, r.u8()? != 0);
+                let mut places = Vec::new();
                 for _ in 0..r.u32()? {
                     places.push((Place::decode(&mut r)?, Kind::decode(&mut r)?));
                 }
-                Self::Lock(Lock { locker, number, waits, places })
+                Self::Lock(Lock { locker, number, waits, is_impatient, places })
             }
             b'f' => Self::Firm,
             b'r' => Self::Release(r.u64()?),
@@ -163,7 +167,8 @@ mod tests {
         let place = Place { schema: b"public".to_vec(), name: b"a b".to_vec(), mode: 8 };
         let places =
             [Kind::Users, Kind::Table, Kind::Object(1247, 9)].map(|kind| (place.clone(), kind));
-        let lock = Lock { locker, number: 3, waits: false, places: places.into() };
+        let lock =
+            Lock { locker, number: 3, waits: false, is_impatient: true, places: places.into() };
         let gid = Gid { origin: node, xid: Xid(7), generation: GenNum(2) };
         for order in [Order::Lock(lock), Order::Firm, Order::Release(1), Order::Commits(gid)] {
             let bytes = order.encode();

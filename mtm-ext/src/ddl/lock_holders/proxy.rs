@@ -8,12 +8,14 @@ use super::sessions::IDLE_US;
 use super::table_names::Place;
 use super::{object_names, on_peer};
 use crate::locks::proxies;
+use crate::pg::callbacks::callbacks;
 use crate::pg::conn::MARK;
 use crate::pg::{bgworker, lockwait, pipe, proc, session, shmem, sys, xact};
 use core::cell::OnceCell;
 use core::panic::AssertUnwindSafe;
 use mtm_core::Instant;
 use mtm_node::lock_manager::{Proxy, table_bit};
+use mtm_node::reach::{Reach, Reads};
 use pgrx::pg_sys;
 use pgrx::pg_sys::BackendState::{STATE_IDLE, STATE_IDLEINTRANSACTION, STATE_RUNNING};
 use std::ffi::{CStr, CString};
@@ -178,6 +180,9 @@ fn lock(order: &Lock, held: &mut Vec<Held>) -> Answer {
     report(STATE_RUNNING);
     let until = (!order.waits).then(|| proc::now().plus_us(GRACE_US));
     xact::begin();
+    if order.is_impatient {
+        await_acknowledged(order);
+    }
     let mut answers = order.places.iter().map(|(place, kind)| {
         let mode = i32::from(place.mode);
         if *kind == Kind::Users {
@@ -205,6 +210,14 @@ fn lock(order: &Lock, held: &mut Vec<Held>) -> Answer {
     let answer = answers.find_map(Result::err).unwrap_or(Answer::Done);
     xact::commit();
     answer
+}
+
+/// Waits for transactions that have used these tables, and whose clients may have been told. To the locker that is no wait for
+/// a lock.
+fn await_acknowledged(order: &Lock) {
+    let tables = order.places.iter().filter(|(_, kind)| !matches!(kind, Kind::Object(..)));
+    let tables = Reach::tables(tables.filter_map(|(place, _)| on_peer::find(place)));
+    (callbacks().await_promised)(&Reads::with_locks(tables), &mut || (), None);
 }
 
 /// Locks the object that has this name when the lock is given, if there is one. With NOWAIT it tries `until` then.

@@ -59,17 +59,37 @@ pub unsafe fn ensure_replica_identity(relid: pg_sys::Oid) -> bool {
     }
 }
 
-/// Gives every table back the identity that it had before it was a cluster's.
+/// Gives every table back the identity that it had before it was a cluster's, unless a publication has come to rely on this one:
+/// the server would refuse to update or delete its rows.
 pub fn restore_identities() {
     for table in given_identities() {
         // SAFETY: inside a transaction; locked as in `ensure_replica_identity`.
         unsafe {
             pg_sys::LockRelationOid(table, pg_sys::ShareRowExclusiveLock as i32);
-            mark(table, pg_sys::REPLICA_IDENTITY_DEFAULT);
-            pg_sys::CommandCounterIncrement();
+            if !has_published_changes(table) {
+                mark(table, pg_sys::REPLICA_IDENTITY_DEFAULT);
+                pg_sys::CommandCounterIncrement();
+            }
         }
         forget(table);
     }
+}
+
+/// Whether updates or deletions of a table's rows are published.
+///
+/// # Safety
+/// It is locked.
+unsafe fn has_published_changes(table: pg_sys::Oid) -> bool {
+    let mut published = pg_sys::PublicationDesc::default();
+    // SAFETY: the caller's promise; it may have gone before that. The server fills our variable.
+    unsafe {
+        let rel = pg_sys::try_table_open(table, pg_sys::NoLock as i32);
+        if !rel.is_null() {
+            pg_sys::RelationBuildPublicationDesc(rel, &raw mut published);
+            pg_sys::table_close(rel, pg_sys::NoLock as i32);
+        }
+    }
+    published.pubactions.pubupdate || published.pubactions.pubdelete
 }
 
 /// # Safety

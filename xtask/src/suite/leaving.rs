@@ -17,7 +17,13 @@ checks!("leaving": leaves_under_load, leaves_with_transactions_in_doubt, keeps_n
 
 fn leaves_under_load(a: &Arena) -> Result<()> {
     let mut own = own_cluster(a, "left")?;
-    own.run(1, "CREATE TABLE l_keyless(id int); CREATE SEQUENCE l_down INCREMENT -5")?;
+    own.run(
+        1,
+        "CREATE TABLE l_keyless(id int); CREATE SEQUENCE l_down INCREMENT -5;
+         CREATE TABLE l_published(id int) PARTITION BY LIST (id); CREATE TABLE l_part PARTITION OF l_published DEFAULT;
+         CREATE PUBLICATION l_changes FOR TABLE l_published;
+         CREATE PUBLICATION l_news FOR TABLE l_keyless WITH (publish = 'insert')",
+    )?;
     // What clients write to the ordinary server afterwards is not the cluster's: there is no node to divide by.
     let before = "INSERT INTO j_serial(client) SELECT $ + 0 / count(*) FROM mtm.nodes()";
     let plan = Plan { before, ..Plan::new("j_rows", &[1, 2, 3]) };
@@ -39,6 +45,7 @@ fn leaves_under_load(a: &Arena) -> Result<()> {
     let has: u64 = session.one("SELECT count(*) FROM j_rows")?.parse()?;
     ensure!(has >= before, "{has} of {before} rows are left");
     is_ordinary(&left)?;
+    session.run("INSERT INTO l_published VALUES (1); DELETE FROM l_published")?;
     let refused = session.refused("SELECT mtm.leave()")?;
     ensure!(refused.message.contains("belongs to no cluster"), "{refused}");
     // It goes on by itself, also after a crash.

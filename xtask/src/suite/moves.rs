@@ -2,7 +2,7 @@
 
 use super::arena::{Arena, flat};
 use super::joining::{PAUSE, seconds};
-use super::mover::{Mover, empty, is_closed, nothing_left, shop};
+use super::mover::{Mover, empty, is_closed, nothing_left, outcome, shop};
 use super::other_version::OtherVersion;
 use super::shop::{Clients, under_load};
 use super::{checks, compare};
@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, Kind};
 use crate::host::NEWEST;
 use crate::server::DATABASE;
 use crate::wait::until;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 
 checks!("move":
@@ -20,6 +20,7 @@ checks!("move":
     both_sides_change_meanwhile,
     the_old_server_needs_no_superuser,
     whoever_gives_up_leaves_nothing_behind,
+    subscribers_of_all_tables_are_thought_of,
     the_old_side_follows_until_it_is_not_needed,
 );
 
@@ -209,6 +210,35 @@ fn whoever_gives_up_leaves_nothing_behind(a: &Arena) -> Result<()> {
     old.run("UPDATE shop.tally SET sales = 1")?;
     mover.is_refused(&["--leave-behind"], "the new side is not empty")?;
     side.destroy()?;
+    new.destroy()
+}
+
+/// They get the rows of the move's own tables, and would stop for good at the first one.
+fn subscribers_of_all_tables_are_thought_of(a: &Arena) -> Result<()> {
+    if a.cluster.kind != Kind::Multimaster {
+        return Ok(());
+    }
+    let (old, new) =
+        (empty(a, "heard-old", Kind::Plain)?, empty(a, "heard-new", Kind::Multimaster)?);
+    let (publisher, subscriber) = (old.session(1)?, old.node(1)?.connect_as("postgres", "xtask")?);
+    publisher
+        .run("CREATE TABLE public.news(id int); CREATE PUBLICATION everything FOR ALL TABLES")?;
+    publisher.run("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")?;
+    subscriber.run("CREATE TABLE public.news(id int)")?;
+    subscriber.run(&format!(
+        "CREATE SUBSCRIPTION s CONNECTION '{}' PUBLICATION everything WITH (create_slot = false, copy_data = false)",
+        old.node(1)?.conninfo()
+    ))?;
+    let mover = Mover::new(a, &old, &new)?;
+    let (has_begun, said) = outcome(mover.start(&[])?)?;
+    let advice = said.lines().find_map(|line| Some(line.split_once("unless you run there: ")?.1));
+    subscriber.run(advice.filter(|_| !has_begun).context(said.clone())?)?;
+    mover.succeeds(&["--leave-behind"], "follows")?;
+    publisher.run("INSERT INTO public.news VALUES (1)")?;
+    until("the subscriber goes on", PATIENCE, || {
+        Ok((subscriber.one("SELECT count(*) FROM public.news")? == "1").then_some(()))
+    })?;
+    old.destroy()?;
     new.destroy()
 }
 

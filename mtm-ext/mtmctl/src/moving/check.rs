@@ -140,6 +140,14 @@ const OLD: &[(Weight, &str)] = &[
          FROM pg_publication WHERE pubname <> 'mtm_move'",
     ),
     (
+        Stays,
+        "SELECT format('the subscribers of publication %I. It has all tables, also those of the move, so each subscriber stops \
+           unless you run there: CREATE SCHEMA mtm_move; CREATE TABLE mtm_move.moment (number bigint); \
+           CREATE TABLE mtm_move.identity (relation text, was \"char\")', pubname) \
+         FROM pg_publication WHERE puballtables AND pubinsert AND EXISTS (SELECT FROM pg_replication_slots \
+           WHERE database = current_database() AND plugin = 'pgoutput')",
+    ),
+    (
         Note,
         "SELECT format('subscription %I stays: create it there', subname) FROM pg_subscription \
          WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())",

@@ -125,6 +125,8 @@ unsafe fn may_be_repeated(plan: *const pg_sys::PlannedStmt) -> bool {
         may_write
             && guc::STATEMENT_RETRIES.get() > 0
             && pg_sys::whereToSendOutput == pg_sys::CommandDest::DestRemote
+            // Those of pg_cron send answers so, but have no messages, and run several statements in one transaction.
+            && !crate::pg::proc::is_background_worker()
             && !unguarded::IsTransactionBlock()
             // A cursor of a function with its owner's rights, which has the client's text.
             && !pg_sys::InLocalUserIdChange()

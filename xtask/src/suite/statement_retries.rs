@@ -3,6 +3,7 @@
 use super::arena::Arena;
 use super::checks;
 use super::raw_client::RawClient;
+use crate::server::compile_module;
 use crate::session::{Session, SqlError};
 use crate::wait::until;
 use anyhow::{Result, bail, ensure};
@@ -18,6 +19,7 @@ checks!("statement_retries":
     closed_before_the_sync,
     prepared_by_sql_and_bound_by_a_driver,
     errors_of_the_second_execution,
+    a_background_worker_is_no_client,
     the_loser_is_told_what_and_who,
     no_other_row_is_named,
     many_rows_from_all_nodes,
@@ -98,6 +100,22 @@ fn meet<R: Send>(
             Err(error) => Err(error.into()),
         }
     })
+}
+
+/// One of pg_cron looks like it, and lacks what a second execution needs.
+fn a_background_worker_is_no_client(a: &Arena) -> Result<()> {
+    table(a, "str_job")?;
+    let (source, library) = (a.cluster.dir.join("job.c"), a.cluster.node(1)?.data.join("job.so"));
+    std::fs::write(&source, include_str!("job.c"))?;
+    std::fs::copy(compile_module(&source)?, &library)?;
+    let session = client(a)?;
+    session.run("CREATE FUNCTION pg_temp.run_job(text) RETURNS void LANGUAGE c AS './job.so'")?;
+    let job = "SELECT pg_temp.run_job('UPDATE str_job SET n = n + 1 WHERE id = 1')";
+    let ended = loses(a, "str_job", "UPDATE str_job SET n = 10", || session.run(job));
+    let alone = ended.and_then(|ended| Ok(ended.and_then(|_| session.run(job))?));
+    std::fs::remove_file(library)?;
+    alone?;
+    a.expect("SELECT n FROM str_job WHERE id = 1", "11")
 }
 
 fn the_client_gets_the_last_answer(a: &Arena) -> Result<()> {

@@ -268,12 +268,13 @@ pub fn commit_decided(gid: Gid) {
         return;
     }
     let mut failures = Vec::new();
-    let shield = Shield::raise();
+    let mut shield = Shield::raise();
     // SAFETY: the list lives as long as the process.
     while let Some(deferred) = unsafe { at.as_ref() } {
         at = deferred.next;
         let mut tries = 0;
         while let Err(caught) = try_commit(deferred) {
+            shield.is_canceled |= caught.sqlstate == *b"57014";
             failures.push(caught.message);
             tries += 1;
             if tries == TRIES {
@@ -325,6 +326,8 @@ struct Shield {
     /// The client had gone before.
     lost: bool,
     exit_on_error: bool,
+    /// A cancel has come, too late for the transaction. It ends a procedure that would go on.
+    is_canceled: bool,
 }
 
 static TERMINATED: AtomicBool = AtomicBool::new(false);
@@ -347,9 +350,11 @@ impl Shield {
                 pending.write_volatile(0);
                 TERMINATED.store(true, Ordering::Relaxed);
             }
+            let is_canceled = (&raw const pg_sys::QueryCancelPending).read_volatile() != 0;
             (&raw mut pg_sys::QueryCancelPending).write_volatile(0);
             Self {
                 handler,
+                is_canceled,
                 interval: (&raw mut pg_sys::client_connection_check_interval).replace(0),
                 output: (&raw mut pg_sys::whereToSendOutput).replace(pg_sys::CommandDest::DestNone),
                 lost: (&raw mut pg_sys::ClientConnectionLost).replace(0) != 0,
@@ -363,7 +368,10 @@ impl Shield {
         // held.
         unsafe {
             compat::handle_signal(libc::SIGTERM, self.handler);
-            (&raw mut pg_sys::QueryCancelPending).write_volatile(0);
+            if self.is_canceled {
+                (&raw mut pg_sys::QueryCancelPending).write_volatile(1);
+            }
+            crate::pg::proc::forget_late_cancel();
             pg_sys::client_connection_check_interval = self.interval;
             pg_sys::whereToSendOutput = self.output;
             pg_sys::ExitOnAnyError = self.exit_on_error;

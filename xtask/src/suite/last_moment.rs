@@ -20,6 +20,7 @@ checks!("last_moment":
     a_foreign_server_commits_after_the_decision,
     a_foreign_server_that_is_the_cluster,
     a_foreign_server_that_fails_is_named,
+    a_procedure_ends_at_a_timeout_that_comes_then,
     a_foreign_server_is_alone_in_the_transaction,
     a_client_that_goes_while_a_foreign_server_commits,
     no_setting_ends_what_is_decided,
@@ -170,6 +171,22 @@ fn a_foreign_server_that_fails_is_named(a: &Arena) -> Result<()> {
     )?;
     ensure!(far.one("SELECT string_agg(t, ',') FROM l_strict")? == "b", "rows differ there");
     a.expect("SELECT count(*) FROM l_lasting", "2")
+}
+
+/// It is too late for that commit, and the clock rings only once.
+fn a_procedure_ends_at_a_timeout_that_comes_then(a: &Arena) -> Result<()> {
+    far_table(a, "l_archive", "t text")?.run(
+        "CREATE FUNCTION dawdle() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN PERFORM pg_sleep(1); RETURN NULL; END$$;
+         CREATE CONSTRAINT TRIGGER dawdle AFTER INSERT ON l_archive INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION dawdle()",
+    )?;
+    a.run(1, "CREATE TABLE l_batches(i int PRIMARY KEY)")?;
+    let session = a.on(1)?;
+    session.run("SET statement_timeout = '500ms'")?;
+    let refused = session.refused(
+        "DO $$BEGIN FOR i IN 1..2 LOOP INSERT INTO l_archive VALUES (i); INSERT INTO l_batches VALUES (i); COMMIT; END LOOP; END$$",
+    )?;
+    ensure!(refused.state == "57014", "{refused}");
+    a.expect("SELECT count(*) FROM l_batches WHERE i = 2", "0")
 }
 
 /// Without a part in the cluster it is as on one server.

@@ -496,7 +496,7 @@ fn say_ages(say: &mut impl FnMut(Level, String, &str)) {
         say(
             Level::Warning,
             format!("write-ahead log is kept for absent nodes ({kept})"),
-            "Start them, or take them out with mtm.drop_node(). multimaster.max_retained_wal is a limit.",
+            "Start them, or take them out with mtm.drop_node(). multimaster.max_retained_wal is a limit, but not for one that is being added.",
         );
     }
     if let Some(version) = old {

@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 const LOOK_US: u64 = 1_000_000;
 /// Parts of the limit at which to warn, in percent.
 const WARNINGS: [u64; 3] = [50, 80, 100];
+/// For less than this part of it nobody is cut off, in percent.
+const WORTH_FREEING: u64 = 10;
 const MB: u64 = 1 << 20;
 
 /// Who has a connection and was not heard for so long stands still: its system answers for it.
@@ -48,10 +50,12 @@ impl Watch {
         let now = proc::now();
         let Some(limit_mb) = limit_mb.filter(|_| now >= self.next) else { return };
         self.next = now.plus_us(LOOK_US);
-        for kept in kept() {
-            if kept.node != me {
-                self.judge(&kept, limit_mb * MB);
-            }
+        let mut all = kept();
+        all.retain(|kept| kept.node != me);
+        let of_others = all.iter().filter(|kept| !may_cut_off(kept.node) && !is_joining(kept.node));
+        let anyway = of_others.map(|kept| kept.bytes).max().unwrap_or(0);
+        for kept in all {
+            self.judge(&kept, limit_mb * MB, anyway);
         }
     }
 
@@ -65,18 +69,29 @@ impl Watch {
         now.since(*self.unheard.entry(node).or_insert(now)) >= STANDS_STILL_US
     }
 
-    fn judge(&mut self, kept: &Kept, limit: u64) {
+    /// So many bytes are kept `anyway` for members, as since the begin of a transaction that is still open.
+    fn judge(&mut self, kept: &Kept, limit: u64, anyway: u64) {
         let receives = !self.stands_still(kept.node) && kept.active;
         let level = WARNINGS.into_iter().filter(|part| kept.bytes >= limit / 100 * part).max();
         let level = level.unwrap_or(0);
         let before = self.warned.insert(kept.node, level).unwrap_or(0);
-        if level >= 100 && !receives && may_cut_off(kept.node) {
+        let frees = kept.bytes.saturating_sub(anyway) >= limit / 100 * WORTH_FREEING;
+        if level >= 100 && !receives && frees && may_cut_off(kept.node) {
             self.warned.remove(&kept.node);
             return cut_off(kept, limit);
         }
         // One that receives is only a little behind in most cases; PostgreSQL lets go of log late.
         if level > before && (level >= 100 || !receives) {
-            let what = if receives { "is behind" } else { "is absent" };
+            let start = "Start that node, or raise the limit. At the limit an absent node is cut off and \
+                 has to be replaced.";
+            let (what, hint) = match receives {
+                true => ("is behind", start),
+                false if is_joining(kept.node) => (
+                    "is being added",
+                    "There is no limit for it. Let it join, or give it up with mtm.drop_node().",
+                ),
+                false => ("is absent", start),
+            };
             report::warning(
                 format!(
                     "node {} {what}: {} MB of write-ahead log are kept for it, {level} % of \
@@ -86,8 +101,7 @@ impl Watch {
                     limit / MB
                 ),
                 "",
-                "Start that node, or raise the limit. At the limit an absent node is cut off and \
-                 has to be replaced.",
+                hint,
             );
         }
     }
@@ -101,8 +115,11 @@ fn may_cut_off(node: NodeId) -> bool {
         membership.current().generation.members.union(wanted)
     });
     let member = members.is_none_or(|members| members.contains(node));
-    let joining = shmem::header().joining_set().contains(node);
-    !member && !joining && !cluster::is_linked(node)
+    !member && !is_joining(node) && !cluster::is_linked(node)
+}
+
+fn is_joining(node: NodeId) -> bool {
+    shmem::header().joining_set().contains(node)
 }
 
 fn cut_off(kept: &Kept, limit: u64) {
@@ -139,7 +156,7 @@ fn cut_off(kept: &Kept, limit: u64) {
 
 /// What the slots of all peers keep. Slots that keep nothing any more are left out.
 fn kept() -> Vec<Kept> {
-    let configured = shmem::header().configured_nodes();
+    let known = shmem::header().configured_nodes().union(shmem::header().joining_set());
     sqlrun::in_transaction(|| {
         Spi::connect(|client| {
             let sql = "SELECT pg_catalog.int4in(pg_catalog.textout(pg_catalog.substr(slot_name::text, 10))), active, \
@@ -154,7 +171,7 @@ fn kept() -> Vec<Kept> {
                 let node = NodeId::new(u8::try_from(id).ok()?)?;
                 let active = row.get::<bool>(2).ok()??;
                 let bytes = u64::try_from(row.get::<i64>(3).ok()??).unwrap_or(0);
-                configured.contains(node).then_some(Kept { node, active, bytes })
+                known.contains(node).then_some(Kept { node, active, bytes })
             })
             .collect()
         })

@@ -137,6 +137,7 @@ mod repairs;
 mod replay;
 mod replica_mode;
 mod replica_role;
+mod retained_wal;
 mod returning;
 mod reused_addresses;
 mod rewritten;
@@ -373,6 +374,7 @@ const GROUPS: &[&[Check]] = &[
     replay::CHECKS,
     joining::CHECKS,
     copied_subscriptions::CHECKS,
+    retained_wal::CHECKS,
     standby::CHECKS,
     beside::CHECKS,
     leaving::CHECKS,

@@ -93,6 +93,7 @@ pub(super) fn make_node(
     let node = new.id;
     new.run("CALL mtm.give_up_prepared()", &[]);
     make_slots(new, all);
+    super::subscriptions::warn_of(new);
     prepare(new, all, config);
     let now = machine::look(|node| node.membership().current().generation.num).unwrap_or_default();
     let id = node.to_string();

@@ -1,42 +1,52 @@
 //! A copy of a server has its subscriptions, in all databases. Whichever comes first gets the publisher's slot, and the other one
 //! never gets the changes that it takes from there.
 
-use super::init_steps::run_plain;
-use super::members::await_that;
+use super::members::Member;
 use crate::pg::conn::Conn;
 use crate::pg::spi::Spi;
 use crate::report;
 use std::collections::BTreeMap;
 
-/// ALTER SUBSCRIPTION reaches those of this database only.
-const DISABLE: &str = "WITH disabled AS (UPDATE pg_catalog.pg_subscription SET subenabled = false \
-       WHERE subenabled RETURNING subname, subdbid) \
-     SELECT pg_catalog.array_agg(pg_catalog.format('\"%s\" of database \"%s\"', subname, datname) ORDER BY datname, subname) \
-     FROM disabled JOIN pg_catalog.pg_database d ON d.oid = subdbid";
+/// Those that are enabled, for people, and whether they are of this database.
+const ENABLED: &str = "SELECT pg_catalog.format('\"%s\" of database \"%s\"', subname, datname) AS name, \
+       datname = pg_catalog.current_database() AS is_here \
+     FROM pg_catalog.pg_subscription JOIN pg_catalog.pg_database d ON d.oid = subdbid WHERE subenabled ORDER BY 1";
 
-const END_WORKERS: &str = "SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(pid)) \
-     FROM pg_catalog.pg_stat_activity WHERE backend_type ~ '^logical replication .*worker$'";
-
-/// Each one that is enabled, and what a copy has in common with it.
+/// Each of them, and what a copy has in common with it.
 const PULLING: &str = "SELECT subname, ROW(system_identifier, s.oid, subconninfo, subslotname) \
      FROM pg_catalog.pg_subscription s, pg_catalog.pg_control_system() WHERE subenabled";
 
-/// Before a copy of a node stops being one, which is what keeps their workers from the slots until then.
-pub(super) fn disable_on_copy() {
-    // New workers wait for this, and then find that they are disabled. Those that have read the catalog already are ended.
-    run_plain("LOCK pg_catalog.pg_subscription");
-    let disabled = Spi::get_one::<Vec<String>>(DISABLE);
-    for one in disabled.unwrap_or_else(|error| pgrx::error!("{error}")).unwrap_or_default() {
-        report::warning(
-            format!("disabled subscription {one}"),
-            "Its slot on the publisher is that of the node from which this server was copied.",
-            "Enable it only if that node is gone. Otherwise give it slot_name = NONE, and drop it.",
-        );
+/// Disables all on a copy of a node, and returns whether there were any. It must stay a copy until that is committed: nothing
+/// else keeps their workers from the slots.
+pub(super) fn disable_on_copy() -> bool {
+    let enabled = Spi::get_one::<Vec<String>>(&format!(
+        "SELECT pg_catalog.array_agg(name) FROM ({ENABLED}) s"
+    ));
+    let Some(enabled) = enabled.unwrap_or_else(|error| pgrx::error!("{error}")) else {
+        return false;
+    };
+    // ALTER SUBSCRIPTION reaches those of this database only.
+    super::init_steps::run_plain(
+        "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled",
+    );
+    enabled.iter().for_each(|one| warn(&format!("disabled subscription {one}")));
+    true
+}
+
+/// Before a copy becomes a node: what it says itself reaches only its log.
+pub(super) fn warn_of(new: &mut Member) {
+    let others = new.run(&format!("SELECT name FROM ({ENABLED}) s WHERE NOT is_here"), &[]);
+    for one in others.into_iter().flatten().flatten() {
+        warn(&format!("subscription {one} is disabled on node {}", new.id));
     }
-    await_that("the workers of subscriptions end", "Try again.", || {
-        run_plain("SELECT pg_catalog.pg_stat_clear_snapshot()");
-        Spi::get_one::<i64>(END_WORKERS).unwrap_or_else(|error| pgrx::error!("{error}")) == Some(0)
-    });
+}
+
+fn warn(message: &str) {
+    report::warning(
+        message,
+        "Its slot on the publisher is that of the node from which the server was copied.",
+        "Enable it only if that node is gone. Otherwise give it slot_name = NONE, and drop it.",
+    );
 }
 
 /// One node pulls the rows of a subscription for all, so a new one has no use for those of the cluster's database.

@@ -137,6 +137,13 @@ fn commit(gids: &[String]) {
     }
 }
 
+fn remove_after_commit() {
+    if let Err(error) = config::remove() {
+        let message = format!("this server is still a copy of a node: {error}");
+        report::warning(message, "", "Run mtm.unconfigure_node() again.");
+    }
+}
+
 fn forget_state() {
     crate::durable::remove();
     health::reset();
@@ -183,12 +190,14 @@ fn unconfigure_node() {
     let mut staying = holders();
     staying.retain(|gid| !in_doubt.contains(gid) && !is_of_peer(gid));
     refuse_holders(&staying);
-    if check_io(config::copied()).is_some() {
-        super::subscriptions::disable_on_copy();
-    }
+    let has_disabled =
+        check_io(config::copied()).is_some() && super::subscriptions::disable_on_copy();
     // First: afterwards nobody knows which they are.
     commit(&in_doubt);
-    check_io(config::remove());
+    match has_disabled {
+        true => xact::when_durable(remove_after_commit),
+        false => check_io(config::remove()),
+    }
     forget_state();
     end_workers();
     // Both once more: a worker prepares what it has kept open, and may have found out that nobody knows this node.

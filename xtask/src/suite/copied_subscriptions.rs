@@ -86,7 +86,8 @@ fn a_new_node_pulls_nothing(a: &Arena) -> Result<()> {
     let new = New::copy(&own, 1, free_port(&own)?)?;
     own.cluster.nodes.push(new.server.clone());
     let checked = leaves_the_slots((&own, &publisher), &new.server, || {
-        new.join(&own)?;
+        let said = new.join(&own)?.concat();
+        ensure!(said.contains("subscription \"other\""), "{said}");
         all_online(&own)
     })
     .and_then(|()| own.expect("SELECT count(*) FROM pulled", "1"));
@@ -116,6 +117,9 @@ fn nor_does_a_restored_backup(a: &Arena) -> Result<()> {
         let restored = copy_of(&mut own, 1)?;
         let admin = restored.connect_as(DATABASE, "mtm_admin")?;
         leaves_the_slots((&own, &publisher), &restored, || {
+            admin.run("BEGIN; SELECT mtm.unconfigure_node(); ROLLBACK")?;
+            admin
+                .run("BEGIN; SAVEPOINT s; SELECT mtm.unconfigure_node(); ROLLBACK TO s; COMMIT")?;
             admin.run("SELECT mtm.unconfigure_node()")?;
             let said = admin.notices().concat();
             ensure!(said.contains("disabled subscription \"other\""), "{said}");

@@ -237,11 +237,11 @@ impl New {
         Ok(Self { server, from, end })
     }
 
-    /// Step 6.
-    pub(super) fn join(&self, a: &Arena) -> Result<(), SqlError> {
+    /// Step 6. Returns what it has said.
+    pub(super) fn join(&self, a: &Arena) -> Result<Vec<String>, SqlError> {
         let (id, end) = (self.server.id, &self.end);
         let session = admin(a, self.from)?;
-        session.run(&format!("SELECT mtm.join_node({id}, '{end}')")).map(drop)
+        session.run(&format!("SELECT mtm.join_node({id}, '{end}')")).map(|_| session.notices())
     }
 }
 

@@ -119,6 +119,21 @@ pub fn is_marked_replicable() -> bool {
     REPLICABLE.get()
 }
 
+/// Calls `then`, which must raise no ERROR, once what the running (sub)transaction writes is committed and durable.
+pub fn when_durable(then: fn()) {
+    // SAFETY: inside a transaction.
+    let written = unsafe {
+        pg_sys::ForceSyncCommit();
+        pg_sys::GetCurrentTransactionId()
+    };
+    pgrx::register_xact_callback(pgrx::PgXactCallbackEvent::Commit, move || {
+        // SAFETY: reads the commit log, which has the outcome by now.
+        if unsafe { pg_sys::TransactionIdDidCommit(written) } {
+            then();
+        }
+    });
+}
+
 /// Whether rows of this relation live in the write-ahead log: permanent tables and their
 /// partitions; not sequences, views, temporary or unlogged tables.
 pub fn is_logged_table(relation: pg_sys::Oid) -> bool {

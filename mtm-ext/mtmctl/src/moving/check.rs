@@ -28,6 +28,13 @@ enum Weight {
 
 use Weight::{Note, Runs, Stays, Stops};
 
+/// For either side: rows are written into the move's tables on both.
+const OF_ALL_TABLES: &str = "SELECT format('the subscribers of publication %I. It has all tables, also those of the move, so each subscriber stops \
+       unless you run there: CREATE SCHEMA mtm_move; CREATE TABLE mtm_move.moment (number bigint); \
+       CREATE TABLE mtm_move.identity (relation text, was \"char\")', pubname) \
+     FROM pg_publication WHERE puballtables AND pubinsert AND EXISTS (SELECT FROM pg_replication_slots \
+       WHERE database = current_database() AND plugin = 'pgoutput')";
+
 /// Questions to the old side.
 const OLD: &[(Weight, &str)] = &[
     (
@@ -139,14 +146,7 @@ const OLD: &[(Weight, &str)] = &[
         "SELECT format('publication %I stays: create it there, and let its subscribers begin anew', pubname) \
          FROM pg_publication WHERE pubname <> 'mtm_move'",
     ),
-    (
-        Stays,
-        "SELECT format('the subscribers of publication %I. It has all tables, also those of the move, so each subscriber stops \
-           unless you run there: CREATE SCHEMA mtm_move; CREATE TABLE mtm_move.moment (number bigint); \
-           CREATE TABLE mtm_move.identity (relation text, was \"char\")', pubname) \
-         FROM pg_publication WHERE puballtables AND pubinsert AND EXISTS (SELECT FROM pg_replication_slots \
-           WHERE database = current_database() AND plugin = 'pgoutput')",
-    ),
+    (Stays, OF_ALL_TABLES),
     (
         Note,
         "SELECT format('subscription %I stays: create it there', subname) FROM pg_subscription \
@@ -168,6 +168,7 @@ const OLD: &[(Weight, &str)] = &[
 
 /// Questions to the new side.
 const NEW: &[(Weight, &str)] = &[
+    (Stays, OF_ALL_TABLES),
     (
         Stops,
         "SELECT 'the new side needs PostgreSQL 15 or newer' WHERE current_setting('server_version_num')::int < 150000",

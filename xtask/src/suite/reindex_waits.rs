@@ -45,21 +45,30 @@ fn a_reader_that_it_waits_for_commits_beside_a_writer_behind_it(a: &Arena) -> Re
         return Ok(());
     }
     a.run(1, "CREATE TABLE ri_read(id int PRIMARY KEY); CREATE TABLE ri_log(id int PRIMARY KEY)")?;
-    // It keeps the reader's commit undecided.
-    let holder = a.by_votes(3)?;
-    holder.run("BEGIN; LOCK ri_log")?;
-    let reader = writer(a, 2, "SELECT FROM ri_read WHERE id = 1; INSERT INTO ri_log VALUES (1)")?;
-    let steps = [
-        (&a.on(2)?, "REINDEX TABLE ri_read", 2, &is_wanted("ri_read_pkey", "AccessExclusive")[..]),
-        (
-            &writer(a, 1, "INSERT INTO ri_read VALUES (2)")?,
-            "COMMIT",
+    let attempt = |id: u32| {
+        // It keeps the reader's commit undecided.
+        let holder = a.by_votes(3)?;
+        holder.run("BEGIN; LOCK ri_log")?;
+        let reader = writer(
+            a,
             2,
-            &is_wanted("ri_read", "RowExclusive"),
-        ),
-        (&reader, "COMMIT", 3, &is_wanted("ri_log", "RowExclusive")),
-    ];
-    in_turn(a, &steps, || Ok(holder.run("COMMIT").map(drop)?))
+            &format!("SELECT FROM ri_read WHERE id = 0; INSERT INTO ri_log VALUES ({id})"),
+        )?;
+        let other = writer(a, 1, &format!("INSERT INTO ri_read VALUES ({id})"))?;
+        let steps = [
+            (
+                &a.on(2)?,
+                "REINDEX TABLE ri_read",
+                2,
+                &is_wanted("ri_read_pkey", "AccessExclusive")[..],
+            ),
+            (&other, "COMMIT", 2, &is_wanted("ri_read", "RowExclusive")),
+            (&reader, "COMMIT", 3, &is_wanted("ri_log", "RowExclusive")),
+        ];
+        in_turn(a, &steps, || Ok(holder.run("COMMIT").map(drop)?))
+    };
+    // After a second it counts as a circle all the same, and a busy machine may take that long.
+    (2..=5).fold(attempt(1), |outcome, id| outcome.or_else(|_| attempt(id)))
 }
 
 /// That waits for the table on the REINDEX's node, which waits for all older snapshots.

@@ -75,6 +75,7 @@ mod local;
 mod local_waits;
 mod lock_extent;
 mod lock_names;
+mod lock_order;
 mod lock_table;
 mod log_messages;
 pub mod long;
@@ -305,6 +306,7 @@ const GROUPS: &[&[Check]] = &[
     many_rows::CHECKS,
     table_locks::CHECKS,
     lock_extent::CHECKS,
+    lock_order::CHECKS,
     partition_waits::CHECKS,
     reindex_waits::CHECKS,
     object_waits::CHECKS,

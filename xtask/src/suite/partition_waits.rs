@@ -10,8 +10,7 @@ use anyhow::{Context, Result};
 checks!("partition_waits":
     the_last_step_of_a_detach_waits_for_foreign_keys,
     but_holds_none_while_it_waits_for_queries,
-    the_default_partition_comes_first,
-    the_parent_comes_before_what_a_new_one_refers_to,
+    it_waits_for_who_writes_to_the_partition_itself,
 );
 
 /// `@` stands for the schema.
@@ -42,7 +41,7 @@ fn the_last_step_of_a_detach_waits_for_foreign_keys(a: &Arena) -> Result<()> {
         let user = writer(a, 2, &named("INSERT INTO @.users VALUES (1)"))?;
         let detached = while_waits(a, 1, &changer, &format!("{detach} {step}"), || {
             let waits = is_wanted(a, &named("@.users"));
-            user.run("COMMIT").context("the writer")?;
+            user.run(&named("TABLE @.notes; COMMIT")).context("the writer")?;
             waits
         })?;
         detached.context(step)?;
@@ -67,35 +66,26 @@ fn but_holds_none_while_it_waits_for_queries(a: &Arena) -> Result<()> {
     Ok(())
 }
 
-/// A change waits for a reader of the `first` table, who can still write to the `second`.
-fn waits_in_order(a: &Arena, change: &str, first: &str, second: &str) -> Result<()> {
-    let (changer, user) = (a.on(1)?, writer(a, 2, &format!("TABLE {first}"))?);
-    while_waits(a, 1, &changer, change, || {
-        is_wanted(a, first)?;
-        let locked = user.run(&format!("LOCK {second} IN ROW EXCLUSIVE MODE NOWAIT"));
-        user.run("COMMIT")?;
-        locked.map(drop).context(change.to_owned())
-    })??;
-    Ok(())
-}
-
-fn the_default_partition_comes_first(a: &Arena) -> Result<()> {
+fn it_waits_for_who_writes_to_the_partition_itself(a: &Arena) -> Result<()> {
     a.run(
         1,
-        "CREATE TABLE pw_days(id int) PARTITION BY LIST (id);
-         CREATE TABLE pw_other_days PARTITION OF pw_days DEFAULT; CREATE TABLE pw_day(id int)",
+        "CREATE TABLE pw_days(id int PRIMARY KEY) PARTITION BY LIST (id);
+         CREATE TABLE pw_day PARTITION OF pw_days FOR VALUES IN (1, 2)",
     )?;
-    for change in ["ATTACH PARTITION pw_day FOR VALUES IN (1)", "DETACH PARTITION pw_day"] {
-        waits_in_order(a, &format!("ALTER TABLE pw_days {change}"), "pw_other_days", "pw_day")?;
-    }
-    Ok(())
-}
-
-fn the_parent_comes_before_what_a_new_one_refers_to(a: &Arena) -> Result<()> {
-    a.run(
+    let (changer, user) = (a.on(1)?, a.on(2)?);
+    // A session's first row locks the parent, too.
+    user.run("INSERT INTO pw_day VALUES (1)")?;
+    user.run("BEGIN; DELETE FROM pw_day")?;
+    while_waits(
+        a,
         1,
-        "CREATE TABLE pw_orders(id int) PARTITION BY LIST (id); CREATE TABLE pw_buyers(id int PRIMARY KEY)",
-    )?;
-    let create = "CREATE TABLE pw_order PARTITION OF pw_orders (FOREIGN KEY (id) REFERENCES pw_buyers) DEFAULT";
-    waits_in_order(a, create, "pw_orders", "pw_buyers")
+        &changer,
+        "ALTER TABLE pw_days DETACH PARTITION pw_day CONCURRENTLY",
+        || {
+            let waits = comes_true(a, 2, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted");
+            user.run("COMMIT").context("the writer")?;
+            waits
+        },
+    )??;
+    a.expect("SELECT count(*) FROM pw_day", "0")
 }

@@ -130,6 +130,9 @@ pub(super) fn wait_for_queries(table: pg_sys::Oid, partition: pg_sys::Oid) -> bo
         // SAFETY: a variable of this process.
         let id = pg_sys::LockRelId { relId: table, dbId: unsafe { pg_sys::MyDatabaseId } };
         transaction(|| wait_for_lockers(&id, pg_sys::AccessExclusiveLock));
+        // Who writes to the partition by its name could not commit once the origin has locked it.
+        let id = pg_sys::LockRelId { relId: partition, ..id };
+        transaction(|| wait_for_lockers(&id, pg_sys::ShareLock));
     }
     arrived
 }

@@ -14,6 +14,8 @@ pub(super) const fn relation(table: Oid) -> Object {
 
 /// The tables that lose something with the objects of a first query, and with what depends on these in such ways. Of a
 /// table that loses a column only, nothing else goes. A view goes with its rule.
+///
+/// In the order of the server: it locks the relations that go while it looks for them, and then drops the newest object first.
 macro_rules! losing {
     ($first:literal, $ways:literal) => {
         concat!("WITH RECURSIVE gone(class, object, is_whole) AS (", $first, " UNION SELECT next.* FROM gone, LATERAL ( \
@@ -21,7 +23,7 @@ macro_rules! losing {
        UNION ALL SELECT 'pg_class'::regclass::oid, ev_class, true FROM pg_rewrite \
         WHERE oid = object AND class = 'pg_rewrite'::regclass AND rulename = '_RETURN' \
        ) next WHERE is_whole) \
-     SELECT DISTINCT found FROM gone, LATERAL ( \
+     SELECT found FROM gone, LATERAL ( \
        SELECT object AS found WHERE class = 'pg_class'::regclass \
        UNION ALL SELECT unnest(ARRAY[partrelid, partdefid]) FROM pg_inherits JOIN pg_partitioned_table ON partrelid = inhparent \
         WHERE inhrelid = object AND class = 'pg_class'::regclass AND is_whole \
@@ -31,7 +33,8 @@ macro_rules! losing {
        UNION ALL SELECT adrelid FROM pg_attrdef WHERE oid = object AND class = 'pg_attrdef'::regclass \
        UNION ALL SELECT ev_class FROM pg_rewrite WHERE oid = object AND class = 'pg_rewrite'::regclass \
        UNION ALL SELECT polrelid FROM pg_policy WHERE oid = object AND class = 'pg_policy'::regclass \
-     ) tables WHERE found <> 0 ORDER BY 1")
+     ) tables WHERE found <> 0 GROUP BY found \
+     ORDER BY min(found) FILTER (WHERE found = object AND class = 'pg_class'::regclass), max(object) DESC, found")
     };
 }
 

@@ -395,6 +395,7 @@ impl Tables {
                 | ObjectType::OBJECT_MATVIEW
                 | ObjectType::OBJECT_FOREIGN_TABLE
         );
+        let mut named = Vec::new();
         // SAFETY: objects are named as their kind says, relations by lists of strings.
         unsafe {
             for object in elements::<pg_sys::Node>(drop.objects) {
@@ -411,21 +412,21 @@ impl Tables {
                     _ => true,
                 };
                 let object = object.filter(|(_, object)| *object != pg_sys::InvalidOid);
-                if let Some(object) = object.filter(may) {
-                    self.wholes.push(object);
-                    if is_relation {
-                        self.dropped_relation(object.1);
-                    }
-                    let reach = dependents::reach(drop.behavior).as_bytes();
-                    let losers = ask(dependents::DROPPED_WITH, object, reach);
-                    let is_own = is_relation || Target::object(object).is_some();
-                    match is_own {
-                        true => self.reached(losers, ALL),
-                        false => self.at_stake(losers, |table| may_drop(table)),
-                    }
-                    if is_own && drop.removeType == ObjectType::OBJECT_STATISTIC_EXT {
-                        self.found(dependents::ANALYZED, object, b"", CHANGES);
-                    }
+                named.extend(object.filter(may));
+            }
+            // The server locks all that is named before it looks for what goes with it.
+            named.iter().filter(|_| is_relation).for_each(|object| self.dropped_relation(object.1));
+            for object in named {
+                self.wholes.push(object);
+                let reach = dependents::reach(drop.behavior).as_bytes();
+                let losers = ask(dependents::DROPPED_WITH, object, reach);
+                let is_own = is_relation || Target::object(object).is_some();
+                match is_own {
+                    true => self.reached(losers, ALL),
+                    false => self.at_stake(losers, |table| may_drop(table)),
+                }
+                if is_own && drop.removeType == ObjectType::OBJECT_STATISTIC_EXT {
+                    self.found(dependents::ANALYZED, object, b"", CHANGES);
                 }
             }
         }
@@ -443,10 +444,9 @@ impl Tables {
                 && let Some(&parent) = ask(PARENTS, relation(table), b"").first()
             {
                 self.add(parent, ALL);
-                self.default_partition(parent);
             }
             self.add(table, ALL);
-            if pg_sys::get_rel_relkind(table) as u8 == pg_sys::RELKIND_PARTITIONED_TABLE {
+            if table != dropped && Recursion::Partitions.goes_below(table) {
                 self.parts(table, ALL);
             }
         }

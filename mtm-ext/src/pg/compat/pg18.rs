@@ -263,3 +263,19 @@ pub fn lend_scram_keys(lends: bool) -> bool {
         !port.is_null() && port.byte_add(super::server::PORT_HAS_SCRAM_KEYS).replace(lends)
     }
 }
+
+/// Whether ADD FOREIGN KEY locks the table to which it refers before the partitions of its own.
+pub const REFERS_BEFORE_PARTITIONS: bool = false;
+
+/// The name of a constraint and whether it is to be enforced, if that is said.
+///
+/// # Safety
+/// What the parser has made of ALTER CONSTRAINT.
+pub unsafe fn enforcement(alter: *const pg_sys::Node) -> Option<(Vec<u8>, bool)> {
+    // SAFETY: the caller's promise; the name is a C string.
+    unsafe {
+        let alter = &*alter.cast::<pg_sys::ATAlterConstraint>();
+        let name = || core::ffi::CStr::from_ptr(alter.conname).to_bytes().to_vec();
+        alter.alterEnforceability.then(|| (name(), alter.is_enforced))
+    }
+}

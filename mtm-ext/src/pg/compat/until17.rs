@@ -223,3 +223,14 @@ pub unsafe fn acquire_lock(tag: &pg_sys::LOCKTAG, mode: i32) -> *mut pg_sys::LOC
 pub const fn lend_scram_keys(_lends: bool) -> bool {
     false
 }
+
+/// Whether ADD FOREIGN KEY locks the table to which it refers before the partitions of its own.
+pub const REFERS_BEFORE_PARTITIONS: bool = true;
+
+/// Every foreign key is enforced.
+///
+/// # Safety
+/// What the parser has made of ALTER CONSTRAINT.
+pub const unsafe fn enforcement(_alter: *const pg_sys::Node) -> Option<(Vec<u8>, bool)> {
+    None
+}

@@ -2,13 +2,14 @@
 
 use super::dependents::{self, relation};
 use super::foreign_keys::{
-    REFERRED, REFERRED_BY_COLUMN, REFERRED_BY_KEY, REFERRED_BY_PARTITIONS, REFERRING,
-    REFERRING_ROOTS, REFERRING_TO_COLUMN, REFERRING_TO_KEY, other_ends, shape,
+    REFERRED, REFERRED_BY_COLUMN, REFERRED_BY_KEY, REFERRED_BY_PARTITIONS, REFERRED_IN_FORCE,
+    REFERRED_IN_VAIN, REFERRING, REFERRING_ROOTS, REFERRING_TO_COLUMN, REFERRING_TO_KEY,
+    other_ends, shape,
 };
 use super::recursion::Recursion;
 use super::{ALL, CHANGES, INDEX, ROWS, Tables, ask, is_known_elsewhere};
-use crate::pg::inheritance;
 use crate::pg::parse::{bytes, elements, look_up, strings};
+use crate::pg::{compat, inheritance};
 use pgrx::pg_sys::{self, AlterTableType, ConstrType, ObjectType, Oid};
 
 /// The index above partitioned index `$2`, if that lacks a valid one for just one partition.
@@ -28,9 +29,18 @@ impl Tables {
         // SAFETY: the caller's promise.
         unsafe {
             let mode = pg_sys::AlterTableGetLockLevel(alter.cmds);
-            let commands = elements::<pg_sys::AlterTableCmd>(alter.cmds);
+            let mut commands = elements::<pg_sys::AlterTableCmd>(alter.cmds);
+            commands.sort_by_key(|one| pass(&**one));
             let farthest = commands.iter().map(|one| Recursion::of_command(&**one)).max();
-            let table = self.named(alter.relation, farthest.unwrap_or(Recursion::None), mode, 0);
+            let farthest = farthest.unwrap_or(Recursion::None);
+            let parts_last = compat::REFERS_BEFORE_PARTITIONS
+                && commands.iter().all(|one| adds_foreign_key(&**one));
+            let table = self.named(
+                alter.relation,
+                if parts_last { Recursion::None } else { farthest },
+                mode,
+                0,
+            );
             if table == pg_sys::InvalidOid {
                 return;
             }
@@ -56,6 +66,9 @@ impl Tables {
                 {
                     self.parts(table, mode);
                 }
+            }
+            if parts_last {
+                self.named(alter.relation, farthest, mode, 0);
             }
         }
     }
@@ -110,16 +123,16 @@ impl Tables {
                 }
                 AlterTableType::AT_AddInherit => _ = self.own(look_up(command.def.cast()), CHANGES),
                 AlterTableType::AT_DropColumn => {
-                    self.reached(partners(REFERRED_BY_COLUMN), ALL);
                     if cascades {
                         self.found(dependents::DROPPED_WITH_COLUMN, whole, &name, ALL);
                     }
+                    self.reached(partners(REFERRED_BY_COLUMN), ALL);
                     self.found(dependents::SEQUENCES, whole, &name, ALL);
                 }
                 AlterTableType::AT_AlterColumnType => {
                     self.found(dependents::IDENTITY, whole, &name, ROWS);
-                    self.reached(partners(REFERRED_BY_COLUMN), ALL);
                     self.reached(partners(REFERRING_TO_COLUMN), ALL);
+                    self.reached(partners(REFERRED_BY_COLUMN), ALL);
                     self.found(dependents::CHECKING, whole, &name, ALL);
                 }
                 AlterTableType::AT_DropConstraint => {
@@ -128,6 +141,15 @@ impl Tables {
                         self.reached(partners(REFERRING_TO_KEY), ALL);
                     }
                 }
+                AlterTableType::AT_AlterConstraint => match compat::enforcement(command.def) {
+                    Some((key, true)) => {
+                        self.reached(other_ends(REFERRED_IN_VAIN, table, &key), ROWS)
+                    }
+                    Some((key, false)) => {
+                        self.reached(other_ends(REFERRED_IN_FORCE, table, &key), ALL)
+                    }
+                    None => {}
+                },
                 AlterTableType::AT_SetIdentity => {
                     self.found(dependents::SEQUENCES, whole, &name, ROWS)
                 }
@@ -173,7 +195,8 @@ impl Tables {
             } else {
                 self.default_partition(table);
                 self.named(part.name, Recursion::Partitions, ALL, 0);
-                self.partners_of_parent(table);
+                self.found(REFERRING_ROOTS, relation(table), b"", ALL);
+                self.reached(other_ends(REFERRED, table, b""), ROWS);
             }
         }
     }
@@ -183,15 +206,10 @@ impl Tables {
         let mut tables = Self::default();
         tables.add(table, CHANGES);
         tables.parts(partition, ALL);
-        tables.partners_of_parent(table);
+        tables.reached(other_ends(REFERRED, table, b""), ROWS);
+        tables.found(REFERRING_ROOTS, relation(table), b"", ALL);
         tables.all.retain(|one| is_known_elsewhere(one.oid));
         tables
-    }
-
-    /// The other ends of a table's foreign keys, when it loses a partition.
-    fn partners_of_parent(&mut self, table: Oid) {
-        self.found(REFERRING_ROOTS, relation(table), b"", ALL);
-        self.reached(other_ends(REFERRED, table, b""), ROWS);
     }
 
     /// A partition's foreign key that becomes a part of this one loses its triggers on the table to which it refers.
@@ -224,6 +242,26 @@ impl Tables {
             }
         }
     }
+}
+
+/// The server carries commands out by their kinds, not as they are written.
+const fn pass(command: &pg_sys::AlterTableCmd) -> u8 {
+    match command.subtype {
+        AlterTableType::AT_DropColumn
+        | AlterTableType::AT_DropConstraint
+        | AlterTableType::AT_DropIdentity => 0,
+        AlterTableType::AT_AlterColumnType => 1,
+        AlterTableType::AT_AddColumn => 2,
+        _ => 3,
+    }
+}
+
+/// # Safety
+/// A command of the parser.
+unsafe fn adds_foreign_key(command: &pg_sys::AlterTableCmd) -> bool {
+    command.subtype == AlterTableType::AT_AddConstraint
+        // SAFETY: the caller's promise: this kind comes with a constraint.
+        && unsafe { (*command.def.cast::<pg_sys::Constraint>()).contype } == ConstrType::CONSTR_FOREIGN
 }
 
 /// Whether a command is ADD COLUMN IF NOT EXISTS of one that is there, and that none of `all` drops.

@@ -24,13 +24,20 @@ pub(super) const REFERRED: &str = "SELECT confrelid FROM pg_constraint \
 pub(super) const REFERRED_BY_KEY: &str = "SELECT confrelid FROM pg_constraint \
      WHERE contype = 'f' AND conrelid = $2 AND conname = $3 AND $1 <> 0";
 
-/// Those that refer to its unique constraint `$3`.
+/// The same if that is enforced, and if it is not. From version 18 on.
+pub(super) const REFERRED_IN_FORCE: &str = "SELECT confrelid FROM pg_constraint \
+     WHERE contype = 'f' AND conrelid = $2 AND conname = $3 AND $1 <> 0 AND conenforced";
+pub(super) const REFERRED_IN_VAIN: &str = "SELECT confrelid FROM pg_constraint \
+     WHERE contype = 'f' AND conrelid = $2 AND conname = $3 AND $1 <> 0 AND NOT conenforced";
+
+/// Those that refer to its unique constraint `$3`. The server drops the newest key first.
 pub(super) const REFERRING_TO_KEY: &str = "SELECT f.conrelid FROM pg_constraint f JOIN pg_constraint u USING (conindid) \
-     WHERE f.contype = 'f' AND u.contype <> 'f' AND u.conrelid = $2 AND u.conname = $3 AND $1 <> 0";
+     WHERE f.contype = 'f' AND u.contype <> 'f' AND u.conrelid = $2 AND u.conname = $3 AND $1 <> 0 ORDER BY f.oid DESC";
 
 /// Those to which its column `$3` refers.
 pub(super) const REFERRED_BY_COLUMN: &str = "SELECT confrelid FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid \
-     WHERE contype = 'f' AND conrelid = $2 AND attname = $3 AND attnum = ANY (conkey) AND $1 <> 0";
+     WHERE contype = 'f' AND conrelid = $2 AND attname = $3 AND attnum = ANY (conkey) AND $1 <> 0 \
+     ORDER BY pg_constraint.oid DESC";
 
 /// Those that refer to that column.
 pub(super) const REFERRING_TO_COLUMN: &str = "SELECT conrelid FROM pg_constraint JOIN pg_attribute ON attrelid = confrelid \

@@ -108,7 +108,7 @@ pub(super) unsafe fn run(raw: *mut pg_sys::RawStmt, text: &CStr) {
             ereport!(ERROR, PgSqlErrorCode::ERRCODE_PROTOCOL_VIOLATION, "not a utility statement");
         }
         // SAFETY: a utility statement of the planner, its text and the receiver of nothing.
-        unsafe {
+        let execute = || unsafe {
             pg_sys::ProcessUtility(
                 plan,
                 text.as_ptr(),
@@ -119,7 +119,9 @@ pub(super) unsafe fn run(raw: *mut pg_sys::RawStmt, text: &CStr) {
                 pg_sys::None_Receiver,
                 core::ptr::null_mut(),
             );
-        }
+        };
+        // SAFETY: a client's statement loses them as well.
+        unsafe { crate::pg::memory::as_in_portal(execute) };
     }
     // SAFETY: inside a transaction.
     unsafe { pg_sys::CommandCounterIncrement() };

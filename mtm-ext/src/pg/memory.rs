@@ -19,6 +19,22 @@ pub unsafe fn in_scratch<R>(work: impl FnOnce() -> R) -> R {
     }
 }
 
+/// Runs a top-level statement. The contexts that others make below the one in use go afterwards, as they do with a portal's:
+/// pgaudit tells by that that the statement has ended. What is allocated directly stays.
+///
+/// # Safety
+/// Inside a transaction; none of these contexts is used later.
+pub unsafe fn as_in_portal(statement: impl FnOnce()) {
+    // SAFETY: the caller's promise. After an ERROR all goes with the (sub)transaction.
+    unsafe {
+        let own = memory_context(pg_sys::CurTransactionContext, c"multimaster statement");
+        let before = pg_sys::MemoryContextSwitchTo(own);
+        statement();
+        pg_sys::MemoryContextSwitchTo(before);
+        pg_sys::MemoryContextDeleteChildren(own);
+    }
+}
+
 /// A small memory context.
 ///
 /// # Safety

@@ -12,6 +12,7 @@ mod applied_again;
 mod applied_as;
 mod apply_workers;
 pub mod arena;
+mod audited;
 mod awaited_rows;
 mod backups;
 mod balancing;
@@ -377,6 +378,7 @@ const GROUPS: &[&[Check]] = &[
     joining::CHECKS,
     copied_subscriptions::CHECKS,
     retained_wal::CHECKS,
+    audited::CHECKS,
     standby::CHECKS,
     beside::CHECKS,
     leaving::CHECKS,

@@ -377,6 +377,7 @@ pub(super) unsafe fn check_whole(constraint: &Constraint, plans: &mut Plans) {
             let is_one = all_belong_to(key.child, owner) && all_belong_to(key.parent, owner);
             let joint = || {
                 constraint.children.lock_schemas();
+                let _unheard = Unheard((&raw mut pg_sys::ExecutorCheckPerms_hook).replace(None));
                 let check = || pg_sys::RI_Initial_Check(&mut trigger, child, parent);
                 let user = rights::User::current().past_policies();
                 crate::pg::sqlrun::without_constraint_exclusion(|| rights::acting_as(user, check))
@@ -392,6 +393,16 @@ pub(super) unsafe fn check_whole(constraint: &Constraint, plans: &mut Plans) {
                 pg_sys::table_close(rel, pg_sys::NoLock as i32);
             }
         }
+    }
+}
+
+/// The hook that is told when rights to tables are checked, while it is taken out. Outside a statement pgaudit's would crash.
+struct Unheard(pg_sys::ExecutorCheckPerms_hook_type);
+
+impl Drop for Unheard {
+    fn drop(&mut self) {
+        // SAFETY: a variable of this process.
+        unsafe { pg_sys::ExecutorCheckPerms_hook = self.0 }
     }
 }
 

@@ -342,11 +342,16 @@ pub(crate) fn before_function(function: pg_sys::Oid) {
         if !unguarded::ActiveSnapshotSet() {
             return;
         }
+        let reads_object = OF_LARGE_OBJECTS.contains(&function.to_u32());
+        // No query asks whether this node serves, and an object may have been opened while it did.
+        if (reads_object || function.to_u32() == pg_sys::F_LOREAD) && pg_sys::ActivePortal.is_null()
+        {
+            (callbacks::callbacks().query_starts)(&|| callbacks::About::Data);
+        }
         let (snapshot, keeps) =
             (unguarded::GetActiveSnapshot(), statement_hooks::keeps_its_snapshot());
         if keeps && SETTLED.get() != statement_hooks::transaction()
-            || (keeps || OF_LARGE_OBJECTS.contains(&function.to_u32()))
-                && pg_sys::ActivePortal.is_null()
+            || (keeps || reads_object) && pg_sys::ActivePortal.is_null()
         {
             before(snapshot, keeps, || Some(Reads::ALL));
         } else if (*snapshot).snapXactCompletionCount == BEGINS && may_read(function) {

@@ -5,6 +5,7 @@
 
 use super::arena::Arena;
 use super::checks;
+use super::raw_client::RawClient;
 use crate::artefacts::Profile;
 use crate::cluster::Kind;
 use crate::host::{as_server, client};
@@ -362,9 +363,12 @@ fn is_turned_away(what: &str, error: &SqlError) -> Result<()> {
 }
 
 fn minority_refuses_clients(a: &Arena) -> Result<()> {
+    const LO_GET: u32 = 3458;
     with_net(a, |net| {
         let (session, in_transaction, broken) = (net.on(3)?, net.on(3)?, net.on(3)?);
         in_transaction.run("BEGIN; SELECT count(*) FROM seen")?;
+        let object = session.one("SELECT lo_from_bytea(0, 'old')")?;
+        let mut driver = RawClient::connect(net.node(3)?.port, &[], WITHIN)?;
         net.cut(&[(1, 3), (3, 1), (2, 3), (3, 2)]);
         net.writes(1, 1)?;
         net.writes(2, 2)?;
@@ -373,6 +377,8 @@ fn minority_refuses_clients(a: &Arena) -> Result<()> {
             is_turned_away(sql, &session.refused(sql)?)?;
         }
         is_turned_away("in a transaction", &in_transaction.refused("SELECT count(*) FROM seen")?)?;
+        let read = driver.call(LO_GET, &object).err().context("a driver reads a large object")?;
+        ensure!(read.to_string().contains("57P03"), "{read}");
         is_turned_away("at login", &net.on(3).err().context("a client was let in")?)?;
         net.becomes(3, &["isolated"])?;
         may_look(net, &session)?;

@@ -41,6 +41,16 @@ impl RawClient {
         Ok((head[0], body))
     }
 
+    /// Calls a function of one argument by its number, without a query.
+    pub(super) fn call(&mut self, function: u32, argument: &str) -> Result<()> {
+        let length = u32::try_from(argument.len())?.to_be_bytes();
+        // No formats, which means text; one argument; a result as text.
+        let body =
+            [&function.to_be_bytes()[..], &[0, 0, 0, 1], &length, argument.as_bytes(), &[0, 0]];
+        self.send(Some(b'F'), &body.concat())?;
+        self.until(b'Z')
+    }
+
     pub(super) fn until(&mut self, wanted: u8) -> Result<()> {
         while self.next()?.0 != wanted {}
         Ok(())

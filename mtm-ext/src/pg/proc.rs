@@ -233,12 +233,14 @@ pub fn is_terminated() -> bool {
 }
 
 /// Ends the connection as soon as that is possible, and lets its client hear nothing more: as the
-/// server does when a wait for a synchronous standby ends early. Elsewhere than in a client's
-/// backend nobody waits for an answer, and nothing happens.
+/// server does when a wait for a synchronous standby ends early. Nothing happens where nobody waits for an answer.
 pub fn withhold_answer() {
     // SAFETY: plain variables of this process; a termination is handled at the next safe place.
     unsafe {
-        if pg_sys::MyBackendType == pg_sys::BackendType::B_BACKEND {
+        // Also sessions for replication, and workers that pass answers on.
+        if pg_sys::MyBackendType == pg_sys::BackendType::B_BACKEND
+            || pg_sys::whereToSendOutput == pg_sys::CommandDest::DestRemote
+        {
             pg_sys::whereToSendOutput = pg_sys::CommandDest::DestNone;
             (&raw mut pg_sys::ProcDiePending).write_volatile(1);
             (&raw mut pg_sys::InterruptPending).write_volatile(1);

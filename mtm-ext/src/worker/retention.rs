@@ -90,6 +90,11 @@ impl Watch {
                     "is being added",
                     "There is no limit for it. Let it join, or give it up with mtm.drop_node().",
                 ),
+                false if level >= 100 && !frees => (
+                    "is absent",
+                    "To cut it off would free little: members keep as much, perhaps for a transaction that is \
+                     still open. Start that node before that ends.",
+                ),
                 false => ("is absent", start),
             };
             report::warning(

@@ -42,9 +42,9 @@ fn nobody_is_cut_off_in_vain(a: &Arena) -> Result<()> {
         let from = std::fs::metadata(&one.log)?.len();
         session.run("ALTER SYSTEM SET multimaster.max_retained_wal = '16MB'")?;
         session.run("SELECT pg_reload_conf()")?;
-        says(from, "node 3 is ")?;
-        ensure!(said_since(one, from, "is cut off:")? == 0, "that has freed nothing");
         says(from, "node 4 is being added")?;
+        says(from, "would free little")?;
+        ensure!(said_since(one, from, "is cut off:")? == 0, "that has freed nothing");
         session.run("ALTER SYSTEM RESET multimaster.max_retained_wal")?;
         session.run("SELECT pg_reload_conf()")?;
         open.run("COMMIT")?;

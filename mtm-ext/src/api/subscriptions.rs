@@ -16,15 +16,14 @@ const ENABLED: &str = "SELECT pg_catalog.format('\"%s\" of database \"%s\"', sub
 const PULLING: &str = "SELECT subname, ROW(system_identifier, s.oid, subconninfo, subslotname) \
      FROM pg_catalog.pg_subscription s, pg_catalog.pg_control_system() WHERE subenabled";
 
-/// Disables all on a copy of a node, and returns whether there were any. It must stay a copy until that is committed: nothing
+/// Disables all on a copy of a node, and returns whether it has any. It must stay a copy until that is committed: nothing
 /// else keeps their workers from the slots.
 pub(super) fn disable_on_copy() -> bool {
-    let enabled = Spi::get_one::<Vec<String>>(&format!(
-        "SELECT pg_catalog.array_agg(name) FROM ({ENABLED}) s"
-    ));
-    let Some(enabled) = enabled.unwrap_or_else(|error| pgrx::error!("{error}")) else {
-        return false;
-    };
+    let ask = format!(
+        "SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_subscription) THEN ARRAY(SELECT name FROM ({ENABLED}) s) END"
+    );
+    let enabled = Spi::get_one::<Vec<String>>(&ask).unwrap_or_else(|error| pgrx::error!("{error}"));
+    let Some(enabled) = enabled else { return false };
     // ALTER SUBSCRIPTION reaches those of this database only.
     super::init_steps::run_plain(
         "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled",

@@ -190,11 +190,11 @@ fn unconfigure_node() {
     let mut staying = holders();
     staying.retain(|gid| !in_doubt.contains(gid) && !is_of_peer(gid));
     refuse_holders(&staying);
-    let has_disabled =
+    let has_subscriptions =
         check_io(config::copied()).is_some() && super::subscriptions::disable_on_copy();
     // First: afterwards nobody knows which they are.
     commit(&in_doubt);
-    match has_disabled {
+    match has_subscriptions {
         true => xact::when_durable(remove_after_commit),
         false => check_io(config::remove()),
     }

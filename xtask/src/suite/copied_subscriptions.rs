@@ -117,7 +117,7 @@ fn nor_does_a_restored_backup(a: &Arena) -> Result<()> {
         let restored = copy_of(&mut own, 1)?;
         let admin = restored.connect_as(DATABASE, "mtm_admin")?;
         leaves_the_slots((&own, &publisher), &restored, || {
-            admin.run("BEGIN; SELECT mtm.unconfigure_node(); ROLLBACK")?;
+            admin.run("BEGIN; SELECT mtm.unconfigure_node(), mtm.unconfigure_node(); ROLLBACK")?;
             admin
                 .run("BEGIN; SAVEPOINT s; SELECT mtm.unconfigure_node(); ROLLBACK TO s; COMMIT")?;
             admin.run("SELECT mtm.unconfigure_node()")?;

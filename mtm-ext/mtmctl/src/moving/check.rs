@@ -168,7 +168,6 @@ const OLD: &[(Weight, &str)] = &[
 
 /// Questions to the new side.
 const NEW: &[(Weight, &str)] = &[
-    (Stays, OF_ALL_TABLES),
     (
         Stops,
         "SELECT 'the new side needs PostgreSQL 15 or newer' WHERE current_setting('server_version_num')::int < 150000",
@@ -211,6 +210,8 @@ pub(super) fn run(sides: &Sides) -> Result<()> {
     for (weight, question) in NEW {
         found.extend(ask(&sides.new, question)?.into_iter().map(|text| (*weight, text)));
     }
+    let heard = ask(&sides.new, OF_ALL_TABLES)?.into_iter();
+    found.extend(heard.map(|text| (Note, format!("on the new side, mind {text}"))));
     found.extend(about_tables(sides)?);
     found.extend(about_nodes(sides)?);
     found.extend(about_both(sides)?.into_iter().map(|text| (Stops, text)));

@@ -239,7 +239,8 @@ fn decide_between(theirs: &Gid, worker: proc::ProcNo, blockers: &[proc::ProcNo])
         let Some(ours) = announced(*blocker) else { continue };
         // Some locks are held for a moment only, as that for a new page: it may have been announced
         // after it let go of one.
-        if !rivals(worker).contains(blocker) || may_end_by_itself(theirs, worker, *blocker) {
+        let still = rivals(worker);
+        if !still.contains(blocker) || may_end_by_itself(theirs, worker, *blocker, still) {
             continue;
         }
         let theirs_wins = judge(*theirs, ours) == Verdict::AbortHolder;
@@ -265,8 +266,13 @@ fn decide_between(theirs: &Gid, worker: proc::ProcNo, blockers: &[proc::ProcNo])
 
 /// Whether a worker waits for an announced transaction only behind somebody who waits for a relation, as REINDEX does for an
 /// index's readers. Such two need have nothing in common: it is a circle when the one waits on the other's origin, too.
-fn may_end_by_itself(theirs: &Gid, worker: proc::ProcNo, blocker: proc::ProcNo) -> bool {
-    let mut between = rivals(worker);
+fn may_end_by_itself(
+    theirs: &Gid,
+    worker: proc::ProcNo,
+    blocker: proc::ProcNo,
+    rivals: Vec<proc::ProcNo>,
+) -> bool {
+    let mut between = rivals;
     between.retain(|one| lockwait::awaited_relation(*one).is_some());
     let waits_there = |state: &mut shmem::NodeState| {
         let lock_wait = state.backends.get(blocker as usize).and_then(|one| one.lock_wait);

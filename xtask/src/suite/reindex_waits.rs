@@ -6,6 +6,7 @@ use super::concurrently::{comes_true, writer};
 use crate::cluster::Kind;
 use crate::session::Session;
 use anyhow::{Context, Result};
+use std::time::{Duration, Instant};
 
 checks!("reindex_waits":
     a_reader_that_it_waits_for_commits_beside_a_writer_behind_it,
@@ -68,7 +69,14 @@ fn a_reader_that_it_waits_for_commits_beside_a_writer_behind_it(a: &Arena) -> Re
         in_turn(a, &steps, || Ok(holder.run("COMMIT").map(drop)?))
     };
     // After a second it counts as a circle all the same, and a busy machine may take that long.
-    (2..=5).fold(attempt(1), |outcome, id| outcome.or_else(|_| attempt(id)))
+    for id in 1..5 {
+        let begun = Instant::now();
+        let outcome = attempt(id);
+        if outcome.is_ok() || begun.elapsed() < Duration::from_secs(1) {
+            return outcome;
+        }
+    }
+    attempt(5)
 }
 
 /// That waits for the table on the REINDEX's node, which waits for all older snapshots.
